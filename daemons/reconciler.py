@@ -19,7 +19,7 @@ from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import delete, snapshot_schedule, wait_queue
-from fleet.services.recovery import blocker, fencing, removed_node
+from fleet.services.recovery import blocker, control_hosts, fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime import presence
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
@@ -49,6 +49,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
     leadership = Leadership(db, daemon.holder)
+    own_device = daemon.prepared.get(settings.node_name)
+    if own_device and not own_device.manual:
+        leadership.must_stand_back = partial(control_hosts.must_stand_back, db, settings.node_name)
+    watch = ServiceWatch(context, [partial(ping, client), ApiProbe(settings.api_urls, settings.api_ca_file)])
 
     def current_lease() -> LeaderLease | None:
         return leadership.lease
@@ -69,13 +73,13 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         leadership,
         lambda: record_eviction(db, client),
         scheduling=scheduling,
+        steady_seconds=watch.steady_seconds,
     )
     try:
         if daemon.once:
             return _once(reconciler)
         runner.start(context, current_lease, daemon.stop)
-        watch = ServiceWatch(context, [partial(ping, client), ApiProbe(settings.api_urls, settings.api_ca_file)])
-        if daemon.prepared:
+        if settings.api_urls:
             threading.Thread(target=watch.run, args=(current_lease, daemon.stop), name="services", daemon=True).start()
         fencer = Fencer(ctx=context, devices=daemon.prepared, steady_seconds=watch.steady_seconds, stop=daemon.stop)
         fencing_thread = threading.Thread(target=fencer.run, args=(current_lease,), name="fencing", daemon=True)

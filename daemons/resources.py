@@ -43,10 +43,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         if not daemon.options.simulated:
             log_how_to_switch()
         database = Database(settings.database_url)
-        resources = Resources(NodeScope(database), measurer)
+        resources = Resources(NodeScope(database), measurer, follows_pace=not daemon.once)
         reachable = daemon.wait_for_database(database)
     else:
-        resources = Resources(NodeApiClient(settings), measurer)
+        resources = Resources(NodeApiClient(settings), measurer, follows_pace=not daemon.once)
         reachable = daemon.wait_for("the API", lambda: resources.control.call(ping))
     if not reachable:
         return DONE

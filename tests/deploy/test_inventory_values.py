@@ -237,21 +237,30 @@ def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some
     assert not touched.exists()
 
 
-def test_fence_file_marks_the_servers_as_manual(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("opt_in", "has_own_database", "manual"), [(None, False, "cmrd"), ("yes", False, ""), (True, True, "d")]
+)
+def test_servers_are_fenced_only_on_request(tmp_path: Path, opt_in, has_own_database, manual) -> None:
     def fence(address):
         return {"sf_fence": {"agent": "fence_ipmilan", "options": {"ip": address, "password": "{{ vaulted }}"}}}
 
     groups = {"control": "c", "mariadb": "m", "redis": "r", "database_nodes": "d"}
+    if has_own_database:
+        del groups["mariadb"]
     hypervisors = {name: fence(name) for name in "cmrdh"} | {"plain": {}}
     hypervisors["c"]["sf_fence"]["manual"] = False
     hypervisors["h"]["sf_node_name"] = "renamed"
     children = {group: {"hosts": {name: {}}} for group, name in groups.items()}
     values = {"vaulted": "s3cret", "ansible_connection": "local"}
+    if opt_in:
+        values["sf_fence_control_hosts"] = opt_in
+    hypervisors["r"]["sf_address"] = "redis.invalid"
     hosts = tmp_path / "hosts.yml"
     hosts.write_text(
         yaml.safe_dump({"all": {"vars": values, "children": children | {"hypervisors": {"hosts": hypervisors}}}})
     )
-    write = {"content": "{{ hostvars | sf_fence_document(groups) | to_json }}", "dest": str(tmp_path / "out")}
+    document = "{{ hostvars | sf_fence_document(groups, hostvars | sf_addresses) | to_json }}"
+    write = {"content": document, "dest": str(tmp_path / "out")}
     play = {"hosts": "c", "gather_facts": False, "roles": ["sf_defaults"], "tasks": [{"ansible.builtin.copy": write}]}
     (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
 
@@ -259,7 +268,8 @@ def test_fence_file_marks_the_servers_as_manual(tmp_path: Path) -> None:
 
     assert done.returncode == 0, done.output[-4000:]
     devices = parse_devices(json.loads((tmp_path / "out").read_text()), "")
-    assert {name: device.manual for name, device in devices.items()} == dict.fromkeys("cmrd", True) | {"renamed": False}
+    assert {name for name, device in devices.items() if device.manual} == set(manual)
+    assert devices["r"].runs == ({"redis": "redis.invalid"} if opt_in else {})
     assert devices["renamed"].options == {"ip": "h", "password": "s3cret"}
 
 

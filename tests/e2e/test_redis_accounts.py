@@ -19,14 +19,8 @@ from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out
 from fleet.queue.questions import ANSWER_BYTES_MAX, Questions, answer_questions
 from fleet.services.operations.node_queries import ask_domains, ask_whole_domains, take_console
-from tests.servers import RedisServer, wait_until
-
-
-class Sentinel(RedisServer):
-    def _command(self, port):
-        file = self.folder / "sentinel.conf"
-        file.write_text("\n".join(["bind 127.0.0.1", f"port {port}", *self.options]))
-        return [str(self.program.path), str(file), "--sentinel"]
+from tests.servers import wait_until
+from tests.support.sentinels import Sentinel
 
 
 @pytest.fixture

@@ -25,6 +25,7 @@ from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, RedisServer, wait_until
 from tests.soak.runbooks import ROLES, add_account, blocks, mariadb_of_role, shell, sql
 from tests.support.fleet_setup import execute, rows
+from tests.support.sentinels import Sentinel
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -35,13 +36,6 @@ RECORD_USE = """
     CREATE TRIGGER record_use AFTER INSERT ON charges FOR EACH ROW
     INSERT INTO peaks SELECT SUM(cpus) FROM charges WHERE node_id = NEW.node_id
 """
-
-
-class Sentinel(RedisServer):
-    def _command(self, port):
-        config = self.folder / "sentinel.conf"
-        config.write_text("\n".join([f"bind {HOST}", f"port {port}", f"dir {self.folder}", *self.options, ""]))
-        return [str(self.program.path), str(config), "--sentinel"]
 
 
 @pytest.fixture

@@ -49,7 +49,10 @@ class NodeApiClient:
 
     def __init__(self, settings: Settings) -> None:
         self._ca_file = settings.api_ca_file
-        self._hosts = [Host(url, self._ca_file, connect_seconds=CONNECT_SECONDS) for url in settings.api_urls]
+        has_peers = len(settings.api_urls) > 1
+        self._hosts = [
+            Host(url, self._ca_file, connect_seconds=CONNECT_SECONDS, has_peers=has_peers) for url in settings.api_urls
+        ]
         self._node = settings.node_name
         self._token_file = Path(settings.node_token_file)
         self._current = sum(self._node.encode()) % len(self._hosts)  # spreads the nodes over the hosts
@@ -72,6 +75,9 @@ class NodeApiClient:
                 failures.append(f"{host.url}: {error}")
                 if isinstance(error, NoAnswer) and isinstance(error.cause, TimeoutError):
                     host.connect_seconds = min(CONNECT_SECONDS_MAX, 2 * host.connect_seconds)
+                    # The others may fail too while the database fails over. The next call must not begin here.
+                    if host is self._hosts[self._current]:
+                        self._current = (self._hosts.index(host) + 1) % len(self._hosts)
                 continue
             for other in self._hosts:
                 other.connect_seconds = CONNECT_SECONDS

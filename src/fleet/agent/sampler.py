@@ -21,7 +21,7 @@ from fleet.measure.load_meter import LoadMeter
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
-from fleet.model import custom_resources, storage_pools
+from fleet.model import custom_resources, recovery_pace, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
 from fleet.model.driver_errors import HypervisorError, StorageOffline
@@ -37,7 +37,7 @@ from fleet.storage.write_probe import write_and_read_back
 from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 
-PUBLISH_SECONDS = 60.0  # less than the time for which the API keeps an idle connection
+PUBLISH_SECONDS = recovery_pace.NORMAL.sample_seconds  # less than the time for which the API keeps an idle connection
 POLL_SECONDS = 5.0
 PROBE_SECONDS = 15.0
 PROBE_TIMEOUT_SECONDS = 5.0  # for BLOBS_PATH
@@ -247,6 +247,8 @@ class Resources:
     control: ControlPlane
     measurer: Measurer
     monotonic: Callable[[], float] = time.monotonic
+    follows_pace: bool = True  # False: no further sample will follow
+    _interval_seconds: float = PUBLISH_SECONDS
     _due: dict[str, float] = field(default_factory=dict)
     _fingerprints: dict[str, object] = field(default_factory=dict)
     _unregistered: set[str] = field(default_factory=set)
@@ -273,7 +275,7 @@ class Resources:
 
     def _pause(self) -> float:
         """The tries get closer as the last sample gets stale, so that no pause makes the node `missing`."""
-        pause = self._backoff.failed()
+        pause = min(self._backoff.failed(), self._interval_seconds / 2)
         stale_in = self._published_at + ClusterConfig().node_metrics_max_age_seconds - self.monotonic()
         return min(pause, max(TURN_SECONDS, stale_in / 2)) if stale_in > 0 else pause
 
@@ -344,10 +346,11 @@ class Resources:
                 guest_loads={uuid: list(load) for uuid, load in sample.guest_loads.items()},
             )
         try:
-            self.control.call(sample_calls.publish, reports)
+            interval_seconds = self.control.call(sample_calls.publish, reports, follows_pace=self.follows_pace)
         except (Forbidden, NodeNotFound):  # a node was removed, or a rebuilt ledger has given it another id
             self._ids = {}
             raise
+        self._interval_seconds = interval_seconds or PUBLISH_SECONDS  # compat(0.3.0): its API names none
         self._published_at = self.monotonic()
         self._memory_sent |= memory_sent
         for number, name in enumerate(ids, start=1):
@@ -355,6 +358,6 @@ class Resources:
             part = 1.0
             if name not in self._fingerprints or self._backoff.is_failing:
                 part = number / len(ids) if len(ids) > 1 else phase(name)
-            self._due[name] = self.monotonic() + PUBLISH_SECONDS * part
+            self._due[name] = self.monotonic() + self._interval_seconds * part
         self._fingerprints |= fingerprints
         return len(reports)

@@ -377,7 +377,7 @@ def _hosts(url: str | Sequence[str], ca_file: str | None) -> list[Host]:
     hosts = []
     for address in addresses or [""]:
         try:
-            hosts.append(Host(address, ca_file, connect_seconds=connect_seconds))
+            hosts.append(Host(address, ca_file, connect_seconds=connect_seconds, has_peers=len(addresses) > 1))
         except ValueError:
             shown = address.rpartition("@")[2]  # without a password
             message = f"{shown!r} is not a http:// or https:// address"

@@ -1,5 +1,6 @@
 """HTTP to one API host, for the client and for the agent. It uses no proxy and follows no redirect."""
 
+import socket
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -14,6 +15,8 @@ from urllib3.exceptions import ClosedPoolError, HTTPError, IncompleteRead
 from fleet import __version__
 
 CHUNK_BYTES: Final = 1024 * 1024
+DEAD_HOST_SECONDS: Final = 5
+SMALL_BODY_BYTES: Final = 32 * 1024  # a host's kernel accepts this much although its API is busy
 IDLE_CONNECTIONS_MAX: Final = 128
 TARGET_CHARACTERS_MAX: Final = 200
 USER_AGENT: Final = f"fleet/{__version__}"
@@ -40,8 +43,11 @@ class NoAnswer(Exception):
 class Host:
     """Keeps its connections open between requests. Threads may share it, and it can be used after `close`."""
 
-    def __init__(self, url: str, ca_file: str | None, *, connect_seconds: float) -> None:
-        """Raise ValueError unless `url` is an http:// or https:// address."""
+    def __init__(self, url: str, ca_file: str | None, *, connect_seconds: float, has_peers: bool = False) -> None:
+        """Raise ValueError unless `url` is an http:// or https:// address.
+
+        A host that `has_peers` is given up as soon as its kernel stops answering, however long its API may take.
+        """
         parts = urlsplit(url)
         if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise ValueError("not a http:// or https:// address")
@@ -57,6 +63,7 @@ class Host:
             maxsize=IDLE_CONNECTIONS_MAX,
             connect_seconds=lambda: self.connect_seconds,
             ca_file=ca_file or None,
+            has_peers=has_peers,
         )
         self._pool: HTTPConnectionPool = self._new_pool()
 
@@ -142,10 +149,13 @@ class _Connection(HTTPConnection):
     urllib3's own connect timeout also applies to sending the body, which would break an upload at its first pause.
     """
 
-    def __init__(self, *args: Any, connect_seconds: Callable[[], float], ca_file: str | None, **options: Any) -> None:
+    def __init__(
+        self, *args: Any, connect_seconds: Callable[[], float], ca_file: str | None, has_peers: bool, **options: Any
+    ) -> None:
         super().__init__(*args, **options)
         self._connect_seconds = connect_seconds
         self._ca_file = ca_file
+        self._watches_host = has_peers and hasattr(socket, "TCP_USER_TIMEOUT")  # only Linux has it
         self._has_answered = False
 
     def connect(self) -> None:
@@ -164,17 +174,35 @@ class _Connection(HTTPConnection):
         super().connect()
 
     def request(self, *args: Any, **options: Any) -> None:
+        body = options.get("body") or b""
+        # The kernel would also give up on a host that only pauses in reading a large body.
+        if self._watches_host and isinstance(body, bytes) and len(body) <= SMALL_BODY_BYTES:
+            if self.sock is None:
+                self.connect()
+            _watch_host(self.sock)
         # As urllib3 does for a broken pipe: the answer says why the host stopped reading.
         with suppress(ssl.SSLEOFError):
             super().request(*args, **options)
 
     def getresponse(self) -> HTTPResponse:  # type: ignore[override]
+        if self._watches_host and self.sock is not None:  # the host may die after it has acknowledged the request
+            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         try:
             response = super().getresponse()
         except (ConnectionError, ssl.SSLError) as error:
             raise NoAnswer(error, is_stale=self._has_answered) from error
         self._has_answered = True
+        if self._watches_host and self.sock is not None:  # an idle connection must cause no traffic
+            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
+            self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
         return response
+
+
+def _watch_host(connected: socket.socket) -> None:
+    """A host without power closes no connection. It shows only in that nothing is acknowledged."""
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_HOST_SECONDS * 1000)
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
 
 
 class _TlsConnection(_Connection, HTTPSConnection):

@@ -2,7 +2,7 @@
 """The cluster-wide configuration keys, which are stored in the database."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Self
 
@@ -22,6 +22,7 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.machine_config import MACHINE_KEYS, ReservationKeys
 from fleet.model.migration import BANDWIDTH_MB_MAX, THROTTLE_SECONDS_DEFAULT
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS
+from fleet.model.recovery_pace import NORMAL, PACES, Pace
 from fleet.model.spelling import suggestion
 
 PREFIX = "SHAKENFIST_"
@@ -90,7 +91,14 @@ class ClusterConfig(ReservationKeys):
     )
     node_failures_cordon: int = key("0", whole(0, 1000), "failed create attempts in a row that cordon a node; 0: never")
     auto_evacuate: bool = key("false", FLAG, "fence a missing node with its agent in FENCE_FILE, then evacuate it")
-    fence_after_seconds: int = key("300", whole(1, 86_400), "seconds a node is missing before AUTO_EVACUATE fences it")
+    recovery_pace: str = key(
+        "normal", one_of(*PACES), "`fast` shortens each step from a node's silence to its fencing; nodes sample more"
+    )
+    fence_after_seconds: int = key(
+        str(NORMAL.fence_after_seconds),
+        whole(1, 86_400),
+        "seconds a node is missing before AUTO_EVACUATE fences it; RECOVERY_PACE changes the default",
+    )
     fence_max_per_hour: int = key("2", whole(1, 1000), "limit of automatic fencings in an hour, including failed ones")
     migration_bandwidth_mb: int = key(
         "0", whole(0, BANDWIDTH_MB_MAX), "MiB that each migration may send in a second, also in a drain; 0: no limit"
@@ -120,6 +128,12 @@ class ClusterConfig(ReservationKeys):
         "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"
     )
     decisions_retention_days: int = key("30", _DAYS, "days the stored decisions are kept")
+    # No key: whether the operator has set NODE_METRICS_MAX_AGE_SECONDS, which then wins over the pace.
+    is_max_age_set: bool = field(default=False, compare=False)
+
+    @property
+    def pace(self) -> Pace:
+        return PACES[self.recovery_pace]
 
     @property
     def ratios(self) -> Ratios:
@@ -150,7 +164,9 @@ class ClusterConfig(ReservationKeys):
                 problems.append(_unknown(name, VIEW_KEYS))
         if problems:
             raise ConfigError(problems)
-        return cls(**parsed)
+        pace = PACES[parsed.get("recovery_pace", "normal")]
+        parsed.setdefault("fence_after_seconds", pace.fence_after_seconds)
+        return cls(**parsed, is_max_age_set="node_metrics_max_age_seconds" in parsed)
 
     def to_mapping(self) -> dict[str, str]:
         return {name: format_value(getattr(self, name.lower())) for name in VIEW_KEYS}
@@ -178,6 +194,13 @@ def cluster_key(name: str) -> ConfigKey:
         Scope.CONTROL_FILE: "is read from the control host's /etc/sf/config only, never over the API",
     }.get(MACHINE_KEYS[name].scope, "belongs to a process: set it in /etc/sf/config of the machine the process runs on")
     raise ConfigError([ConfigProblem(name, reason)])
+
+
+def default_of(name: str, stored: Mapping[str, str]) -> str:
+    """Return the value that a key has while it is not set, beside these stored values."""
+    if name == "FENCE_AFTER_SECONDS":
+        return str(PACES.get(stored.get("RECOVERY_PACE", ""), NORMAL).fence_after_seconds)
+    return CLUSTER_KEYS[name].default
 
 
 def parse_cluster_value(name: str, text: str) -> Any:

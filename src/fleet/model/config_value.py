@@ -64,7 +64,8 @@ def key(default: str | None, parser: Parser, meaning: str, *, secret: bool = Fal
 
 
 def keys_of(table: Any, scope: Scope) -> dict[str, ConfigKey]:
-    return {item.name.upper(): ConfigKey(item.name.upper(), scope, *item.metadata["key"]) for item in fields(table)}
+    declared = (item for item in fields(table) if "key" in item.metadata)
+    return {item.name.upper(): ConfigKey(item.name.upper(), scope, *item.metadata["key"]) for item in declared}
 
 
 def format_value(value: object) -> str:

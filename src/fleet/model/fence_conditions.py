@@ -9,10 +9,10 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.model.node import Scheduling
+from fleet.model.recovery_pace import FAST, NORMAL, missing_after_seconds
 
 ATTEMPTS_MAX: Final = 3
 ATTEMPTS_WHILE_OFF_MAX: Final = 6  # in all, if the node reads as off by then
-RETRY_SECONDS: Final = 30
 
 
 class FenceReason(StrEnum):
@@ -28,6 +28,8 @@ class FenceReason(StrEnum):
     OTHER_FENCING = "other_fencing"
     OTHER_EVACUATION = "other_evacuation"
     HOURLY_LIMIT = "hourly_limit"
+    OWN_HOST = "own_host"
+    NEEDED_SERVER = "needed_server"
     GUEST_CANNOT_RESTART = "guest_cannot_restart"
     NO_GUEST = "no_guest"
     WORKER_ANSWERS = "worker_answers"
@@ -41,13 +43,16 @@ class FenceRefusal(NamedTuple):
     detail: str
 
 
+OWN_HOST: Final = FenceRefusal(FenceReason.OWN_HOST, "the leading reconciler runs there, and no other one takes over")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outage:
     """A missing node that is neither evacuated nor in maintenance. Its outage began with its last sample."""
 
     node_id: int
     name: str
-    scheduling: Scheduling
+    scheduling: Scheduling  # without what a maintenance's wave has done to it
     sample_at: int
     read_at: int
     has_announced_stop: bool
@@ -57,9 +62,11 @@ class Outage:
     fencings: Sequence[Fencing]  # those that ended as done or failed in this outage, oldest first
     own_attempts: int  # the part of `ClusterFacts.attempts` that was made in this outage
     reported: Sequence[str] = ()  # the reasons that have an event already
+    silence_metric: int | None = None  # of its last sample
 
     def is_due(self, config: ClusterConfig) -> bool:
-        seconds = config.node_metrics_max_age_seconds + config.fence_after_seconds
+        seconds = missing_after_seconds(self.silence_metric, config.node_metrics_max_age_seconds)
+        seconds += config.fence_after_seconds
         return config.auto_evacuate and self.read_at - self.sample_at >= seconds * 1_000_000
 
     @property
@@ -83,9 +90,21 @@ class Outage:
                 failed.append(fencing)
         return failed
 
-    @property
-    def awaits_retry(self) -> bool:
-        return any(self.read_at - (failed.finished_at or 0) < RETRY_SECONDS * 1_000_000 for failed in self.failures)
+    def awaits_retry(self, config: ClusterConfig) -> bool:
+        pause_us = config.pace.retry_seconds * 1_000_000
+        return any(self.read_at - (failed.finished_at or 0) < pause_us for failed in self.failures)
+
+    def steady_seconds_needed(self, steady_seconds: float, config: ClusterConfig) -> int:
+        """Return for how long the services must have answered.
+
+        The fast pace's wait suits a failover. After a longer gap, such as a power cut of all hosts, the node may still
+        be booting. So the wait grows with the part of its silence that nobody has watched.
+        """
+        if config.pace is not FAST:
+            return config.fence_after_seconds
+        unwatched_seconds = round((self.read_at - self.sample_at) / 1e6 - steady_seconds)
+        grace_seconds = min(unwatched_seconds - FAST.fence_after_seconds, NORMAL.fence_after_seconds)
+        return max(config.fence_after_seconds, grace_seconds)
 
 
 def _has_cut_power(fencing: Fencing) -> bool:
@@ -115,6 +134,7 @@ class NodeFindings:
     has_instances: bool = True
     worker_answers: bool = False
     queue_failed: bool = False
+    needed_server: str | None = None  # why the control plane would stop without the node's host
 
 
 def lasting_refusal(
@@ -147,6 +167,7 @@ def refusal(
     steady_seconds: float,
     config: ClusterConfig,
     is_off: bool = False,
+    is_own_host: bool = False,
 ) -> FenceRefusal | None:
     """Return the first objection. Database, Redis and an API have answered without a gap for `steady_seconds`.
 
@@ -160,9 +181,11 @@ def refusal(
     failures = outage.failures
     missing = len(cluster.outages)
     wait_seconds = config.fence_after_seconds
+    steady_needed = outage.steady_seconds_needed(steady_seconds, config)
     limit = config.fence_max_per_hour
     objections = (
         (outage.has_announced_stop, FenceReason.CLEAN_STOP, "the node has announced a clean stop"),
+        (is_own_host, *OWN_HOST),
         (
             any(_is_contradicted(failed) for failed in failures),
             FenceReason.FAILED_BEFORE,
@@ -179,9 +202,9 @@ def refusal(
             f"{missing} of {cluster.nodes} nodes are missing",
         ),
         (
-            steady_seconds < wait_seconds,
+            steady_seconds < steady_needed,
             FenceReason.SERVICE_GAP,
-            f"database, Redis and an API have answered this reconciler for {steady_seconds:.0f} of {wait_seconds} s",
+            f"database, Redis and an API have answered this reconciler for {steady_seconds:.0f} of {steady_needed} s",
         ),
         (cluster.being_fenced is not None, FenceReason.OTHER_FENCING, f"node {cluster.being_fenced} is being fenced"),
         (
@@ -194,6 +217,7 @@ def refusal(
             FenceReason.HOURLY_LIMIT,
             f"the last hour had {cluster.attempts} automatic fencings, and FENCE_MAX_PER_HOUR is {limit}",
         ),
+        (findings.needed_server is not None, FenceReason.NEEDED_SERVER, findings.needed_server or ""),
         (findings.stuck_guests is not None and not is_off, *cannot_restart(findings.stuck_guests or "")),
         (
             not (findings.has_instances if is_off else findings.runs_guest),

@@ -9,6 +9,8 @@ from typing import Any, Final
 from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.labels import is_label
 
+SERVERS: Final = ("control", "mariadb", "redis")  # the keys of `runs`; `control` is an API with a reconciler
+_ADDRESS: Final = re.compile(r"[\w.:%-]+")
 _AGENT: Final = re.compile(r"[\w.+-]+|/[^\x00-\x1f]+")
 _OPTION: Final = re.compile(r"[a-z][a-z0-9_-]*")
 _LOGS_SECRETS: Final = "can make the agent log its password"
@@ -54,6 +56,7 @@ class FenceDevice:
     manual: bool = False
     fallbacks: tuple["Level", ...] = ()
     position: str = ""  # of a fallback or of a plug in a list, for messages
+    runs: Mapping[str, str] = field(default_factory=dict)  # the host's address, by each of `SERVERS` that it has
 
     @property
     def levels(self) -> tuple["Level", ...]:
@@ -86,7 +89,9 @@ def parse_devices(document: Any, where: str) -> dict[str, FenceDevice]:
                 tuple(_device(fallback, position) for position, fallback in level.items())
                 for level in _by_position(entry.get("fallbacks", []))
             )
-            devices[node] = replace(_device(entry), manual=entry.get("manual", False), fallbacks=fallbacks)
+            devices[node] = replace(
+                _device(entry), manual=entry.get("manual", False), runs=entry.get("runs", {}), fallbacks=fallbacks
+            )
     for node, other in _twins(devices):
         reason = "has one device twice in a level" if node == other else f"has the same address and plug as {other}"
         problems.append(ConfigProblem(f"nodes.{node}", reason, where))
@@ -128,12 +133,17 @@ def _by_position(fallbacks: list[list[Any]]) -> Iterator[dict[str, Any]]:
 
 
 def _entry_problems(entry: Any) -> Iterator[str]:
-    if not isinstance(entry, Mapping) or not set(entry) <= {"agent", "options", "manual", "fallbacks"}:
-        yield "must have `agent`, and may have only `options`, `manual` and `fallbacks` besides"
+    if not isinstance(entry, Mapping) or not set(entry) <= {"agent", "options", "manual", "runs", "fallbacks"}:
+        yield "must have `agent`, and may have only `options`, `manual`, `runs` and `fallbacks` besides"
         return
     yield from _device_problems(entry)
     if not isinstance(entry.get("manual", False), bool):
         yield "`manual` must be true or false"
+    runs = entry.get("runs", {})
+    if not isinstance(runs, Mapping) or not set(runs) <= set(SERVERS):
+        yield f"`runs` may have only these keys: {', '.join(SERVERS)}"
+    elif not all(isinstance(address, str) and _ADDRESS.fullmatch(address) for address in runs.values()):
+        yield "each value of `runs` must be the host's name or address"
     fallbacks = entry.get("fallbacks", [])
     # A flat list is refused: two PDUs that were taken for two levels would each count as proof.
     if not isinstance(fallbacks, list) or not all(isinstance(level, list) and level for level in fallbacks):

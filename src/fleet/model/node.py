@@ -35,7 +35,7 @@ LEGAL_STATES: Mapping[NodeState, frozenset[NodeState]] = {
     NodeState.CREATED: frozenset({NodeState.ACTIVE, NodeState.ERROR, NodeState.DELETED}),
     NodeState.ACTIVE: frozenset({NodeState.MISSING, NodeState.ERROR, NodeState.DELETED}),
     NodeState.MISSING: frozenset({NodeState.ACTIVE, NodeState.ERROR, NodeState.DELETED}),
-    NodeState.ERROR: frozenset({NodeState.ACTIVE, NodeState.DELETED}),
+    NodeState.ERROR: frozenset({NodeState.ACTIVE, NodeState.MISSING, NodeState.DELETED}),
     NodeState.DELETED: frozenset({NodeState.CREATED}),
 }
 

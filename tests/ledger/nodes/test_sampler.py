@@ -23,8 +23,9 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_names, node_registry, supplies, view_rows
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
+from fleet.ledger.nodes.samples import mark_missing
 from fleet.ledger.records import events, operations
-from fleet.ledger.records.cluster_config import load
+from fleet.ledger.records.cluster_config import load, store
 from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, ThisMachine, nodes_from
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS
@@ -117,6 +118,18 @@ def test_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
 
     second = math.ceil(PUBLISH_SECONDS * phase("n1"))
     assert published == [second, second + PUBLISH_SECONDS, second + 2 * PUBLISH_SECONDS]
+
+
+def test_node_follows_the_pace_from_its_next_sample(rig: RealRig) -> None:
+    rig.after(0)
+    store(rig.db, "RECOVERY_PACE", "fast")
+    rig.after(PUBLISH_SECONDS)
+    assert [second for second in range(1, 16) if rig.after(1)] == [5, 10, 15]
+    fleet_setup.execute(rig.db, "UPDATE scheduler_node_capacity SET sample_at = sample_at - 60000000")
+    assert mark_missing(rig.db, 120, is_fast=True) == ["n1"]
+
+    store(rig.db, "RECOVERY_PACE", "normal")
+    assert [second for second in range(1, 66) if rig.after(1)] == [5, 65]
 
 
 def test_changed_counts_apply_with_the_next_sample_and_an_invalid_file_keeps_them(rig: RealRig) -> None:

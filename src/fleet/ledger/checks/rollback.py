@@ -63,6 +63,15 @@ FEATURES: Final = (
         remedy="in the database, run: DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL",
     ),
     _Feature(
+        since="r0026",
+        name="the fast pace of recovery",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'RECOVERY_PACE' AND value <> 'normal' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config RECOVERY_PACE`",
+    ),
+    _Feature(
         since="r0024",
         name="a named machine type",
         users=Sql("""

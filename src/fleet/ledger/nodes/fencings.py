@@ -6,7 +6,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Source, Sql, from_row
-from fleet.ledger.nodes import samples
+from fleet.ledger.nodes import maintenance_nodes, samples
 from fleet.ledger.records import events, tasks
 from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState
 from fleet.model.node import Scheduling
@@ -89,6 +89,7 @@ def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task) -
     samples.write_scheduling(conn, ended.node, Scheduling.CORDONED)
     finish(conn, replace(ended, task_id=evacuation.id))
     tasks.insert(conn, evacuation, DEADLINE_SECONDS)
+    maintenance_nodes.KEEP_CORDONED.run(conn, node=ended.node)  # else its wave would open it again
 
 
 def unfinished(source: Source) -> list[Fencing]:

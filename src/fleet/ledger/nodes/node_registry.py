@@ -21,9 +21,11 @@ from fleet.ledger.nodes.abilities import stored_form
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import InvalidRequest
+from fleet.model.figures import whole_or_none
 from fleet.model.gpu_report import backend_problem
 from fleet.model.labels import LABELS_MAX
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.recovery_pace import SILENCE_METRIC, missing_after_seconds
 from fleet.model.resources import Amounts, Limits
 from fleet.model.supply import Supply
 from fleet.model.timestamps import iso
@@ -129,6 +131,12 @@ class NodeView:
     supplies: tuple[Supply, ...] = ()  # in a listing, the parts of each resource are added up
     worker: Mapping[str, Any] | None = None  # the worker's report on its hypervisor
     ranks_last_until_us: int | None = None
+
+    def sign_of_life_seconds(self, max_age_seconds: int) -> int:
+        """Return the age up to which its sample shows that it lives. Only the reconciler can judge a short silence."""
+        if self.state is NodeState.MISSING:
+            return missing_after_seconds(whole_or_none(self.metrics.get(SILENCE_METRIC)), max_age_seconds)
+        return max_age_seconds
 
 
 def get(source: Source, name: str, *, deleted: bool = False) -> NodeView | None:

@@ -1,13 +1,14 @@
 """What the ledger knows about missing nodes, for the decision to fence one. An outage begins with the last sample."""
 
 import json
+from collections.abc import Collection
 from typing import Final
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, from_row, to_json
-from fleet.ledger.nodes import fencings, maintenance_nodes
+from fleet.ledger.nodes import fencings, maintenance_nodes, samples
 from fleet.ledger.records import events, tasks
 from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, Outage
 from fleet.model.fencing import Fencing
@@ -21,15 +22,20 @@ WORKER_COLUMNS: Final = """
     n.worker IS NULL AND n.backend = 'simulated' AS is_simulated,
     JSON_EXTRACT(n.worker, '$.announces_stop') AS announces_stop
 """
+# What an operator has chosen for the node `n`. A wave closes it with nobody watching, while it still has guests.
+CHOSEN_SCHEDULING: Final = """
+    CASE WHEN EXISTS (SELECT 1 FROM maintenance_nodes w WHERE w.node = n.name AND w.state = 'draining' AND w.reopens)
+        THEN 'enabled' ELSE n.scheduling END AS scheduling
+"""
 _ATTEMPTS = """
     FROM fencings f WHERE f.requested_by = '' AND f.action = 'off' AND f.state <> 'cancelled'
         AND f.created_at > {now} - 3600 * 1000000
 """
 _OUTAGE = "COALESCE(f.outage_at, f.id)"  # compat(0.2.0): its fencings name no outage
 MISSING = Sql(f"""
-    SELECT n.id AS node_id, n.name, n.scheduling, n.fence_refusals, c.sample_at, {{now}} AS read_at,
+    SELECT n.id AS node_id, n.name, {CHOSEN_SCHEDULING}, n.fence_refusals, c.sample_at, {{now}} AS read_at,
         COALESCE(n.stopped_at >= c.sample_at, 0) AS has_announced_stop,
-        COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS},
+        COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS}, {samples.SILENCE_METRIC},
         EXISTS (SELECT 1 FROM operations o
             WHERE o.node_id = n.id AND o.state = 'running' AND o.lease_expires_at > {{now}}) AS holds_lease,
         (SELECT COUNT(DISTINCT {_OUTAGE}) {_ATTEMPTS} AND f.node = n.name AND f.created_at > c.sample_at)
@@ -44,6 +50,7 @@ CLUSTER = Sql(f"""
         (SELECT MIN(node) FROM fencings
             WHERE state IN ('requested', 'running') AND action = 'off' AND id <> :own) AS being_fenced
 """)
+MISSING_AMONG = Sql("SELECT name FROM nodes WHERE name IN :names AND state = 'missing'")
 EVACUATING = Sql("SELECT node FROM tasks WHERE state = 'running' AND kind = 'evacuate' ORDER BY node")
 HEARD = Sql("UPDATE nodes SET heard_at = {now} WHERE name = :name AND worker IS NOT NULL")
 KEEP_REFUSALS = Sql("UPDATE nodes SET fence_refusals = :refusals WHERE id = :node_id")
@@ -75,7 +82,14 @@ def _being_evacuated(db: Database) -> str | None:
 def _outage(row: Record, results: list[Fencing]) -> Outage:
     refusals = json.loads(row["fence_refusals"] or "{}")
     reported = refusals["reasons"] if refusals.get("sample_at") == row["sample_at"] else []
-    return from_row(Outage, row, reported=reported, fencings=results, has_old_worker=has_old_worker(row))
+    return from_row(
+        Outage,
+        row,
+        reported=reported,
+        fencings=results,
+        has_old_worker=has_old_worker(row),
+        silence_metric=samples.silence_metric(row),
+    )
 
 
 def has_old_worker(row: Record) -> bool:
@@ -83,6 +97,10 @@ def has_old_worker(row: Record) -> bool:
     # compat(0.1.0): the report of its workers lacks the key.
     announces_stop = row["announces_stop"] in {"true", 1}  # as MariaDB and SQLite give it
     return not (announces_stop or row["is_simulated"])
+
+
+def missing_among(db: Database, names: Collection[str]) -> set[str]:
+    return set(MISSING_AMONG.scalars(db, names=names))
 
 
 def record_sign_of_life(db: Database, name: str) -> None:

@@ -16,7 +16,7 @@ from fleet.model.fence_conditions import FenceReason, FenceRefusal
 from fleet.model.node import Scheduling
 
 NODES = Sql(f"""
-    SELECT n.name, n.scheduling, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
+    SELECT n.name, {outages.CHOSEN_SCHEDULING}, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
         JSON_ARRAY(JSON_EXTRACT(m.metrics, '$.cpu_foreign_vcpus')) AS figures
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
 """)

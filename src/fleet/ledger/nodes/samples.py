@@ -28,7 +28,7 @@ from fleet.ledger.nodes import (
     supplies,
 )
 from fleet.ledger.records import events
-from fleet.model import capacity, custom_resources, storage_pools
+from fleet.model import capacity, custom_resources, recovery_pace, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.figures import measured_of, real_or_none, whole_or_none
@@ -91,8 +91,12 @@ UPSERT_METRICS = Sql(f"""
 """)
 STORED = Sql("SELECT node_id, metrics, failed FROM node_metrics WHERE node_id IN :nodes")
 SIZED = Sql("SELECT node_id FROM scheduler_node_capacity ORDER BY node_id")
-STALE = Sql("""
-    SELECT node_id FROM scheduler_node_capacity WHERE state = 'active' AND sample_at <= {now} - :age_us ORDER BY node_id
+# A list with one element, of the node with the capacity row `c`. Only a list reads alike from both databases.
+SILENCE_METRIC = f"""JSON_ARRAY((SELECT JSON_EXTRACT(m.metrics, '$.{recovery_pace.SILENCE_METRIC}')
+    FROM node_metrics m WHERE m.node_id = c.node_id)) AS silence_metric"""
+SILENT = Sql(f"""
+    SELECT c.node_id, {{now}} - c.sample_at AS age_us, {SILENCE_METRIC} FROM scheduler_node_capacity c
+    WHERE c.state IN ('active', 'error') AND c.sample_at <= {{now}} - :age_us ORDER BY c.node_id
 """)
 HELD_NAMED_MAX = 5
 HELD = Sql("""
@@ -207,14 +211,14 @@ def _store(
 
 def _next_state(node: Record, sample: SampleIn, config: ClusterConfig) -> tuple[NodeState, int]:
     """Return the node's state after a sample, and its count of successful probes since an error."""
+    # A sample that is stale on arrival would make a missing node flap.
+    if node["state"] == NodeState.MISSING and sample.age_seconds >= config.node_metrics_max_age_seconds:
+        return NodeState.MISSING, 0
     if sample.healthy is False:
         return NodeState.ERROR, 0
     good_probes = node["good_probes"] + bool(sample.healthy)
     if node["state"] == NodeState.ERROR and good_probes < GOOD_PROBES_TO_RECOVER:
         return NodeState.ERROR, good_probes
-    # A sample that is stale on arrival would make a missing node flap.
-    if node["state"] == NodeState.MISSING and sample.age_seconds >= config.node_metrics_max_age_seconds:
-        return NodeState.MISSING, 0
     return NodeState.ACTIVE, 0
 
 
@@ -344,23 +348,42 @@ def write_scheduling(conn: Connection, name: str, scheduling: str, by: str = "")
         events.record(conn, "node", name, "node scheduling changed", payload, by=by)
 
 
-def mark_missing(db: Database, max_age_seconds: int) -> list[str]:
-    """Mark active nodes with a stale sample as missing, and return their names. They stay in the cluster's totals."""
+def mark_missing(db: Database, max_age_seconds: int, *, is_fast: bool = False) -> list[str]:
+    """Mark the nodes with a stale sample as missing, and return their names. They stay in the cluster's totals.
+
+    With `is_fast`, the shorter limit that a sample may carry applies too.
+    """
+    shortest_seconds = min(recovery_pace.SHORT_SILENCE_SECONDS, max_age_seconds) if is_fast else max_age_seconds
+    passed_limits = {}
+    for silent in SILENT.all(db, age_us=shortest_seconds * 1_000_000):
+        seconds = recovery_pace.missing_after_seconds(silence_metric(silent), max_age_seconds)
+        if silent["age_us"] >= seconds * 1_000_000:
+            passed_limits[silent["node_id"]] = seconds
 
     def mark(conn: Connection, node_id: int) -> str | None:
         row = node_rows.lock(conn, node_id)
-        if row is None or row["state"] != NodeState.ACTIVE or row["age_us"] < max_age_seconds * 1_000_000:
+        limit_seconds = passed_limits[node_id]
+        if row is None or row["age_us"] < limit_seconds * 1_000_000:
             return None
-        ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": max_age_seconds}
+        if NodeState.MISSING not in LEGAL_STATES[NodeState(row["state"])]:
+            return None
+        if row["state"] == NodeState.ERROR and returning.awaits_comparison(conn, node_id):
+            return None  # its next sample would open it
+        ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": limit_seconds}
         events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning")
         SET_ROW_STATE.run(conn, node_id=node_id, state=NodeState.MISSING)
         SET_NODE.run(conn, node_id=node_id, state=NodeState.MISSING, good_probes=0)
         _record_state(conn, row, NodeState.MISSING, "warning", {})
         return str(row["name"])
 
-    stale = STALE.scalars(db, age_us=max_age_seconds * 1_000_000)
-    names, _ = work_on_each(stale, lambda node_id: db.unit(partial(mark, node_id=node_id)))
+    names, _ = work_on_each(list(passed_limits), lambda node_id: db.unit(partial(mark, node_id=node_id)))
     return [name for name in names if name]
+
+
+def silence_metric(row: Record) -> int | None:
+    """`row` has the column `SILENCE_METRIC`."""
+    (value,) = json.loads(row["silence_metric"])
+    return whole_or_none(value)
 
 
 def open_compared(db: Database) -> None:

@@ -13,7 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import events
-from fleet.model.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, parse_cluster_value
+from fleet.model.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, default_of, parse_cluster_value
 from fleet.model.config_value import format_value
 
 CHANGED = "configuration changed"
@@ -55,7 +55,6 @@ def store(
     `reservations` are this machine's own settings, which apply to nodes that publish none.
     """
     name = cluster_key(key).name
-    default = cluster_key(key).default
     new = None if value is None else format_value(parse_cluster_value(key, value))
 
     def write(conn: Connection) -> None:
@@ -66,6 +65,7 @@ def store(
         elif new != old:
             STORE.run(conn, name=name, value=new, by=by[: events.BY_CHARACTERS])
         if new != old:
+            default = default_of(name, {row["name"]: row["value"] for row in READ_ALL.all(conn)})
             values = {"key": name, "old": old or default, "new": new or default}
             payload = {**values, "old_is_default": old is None, "new_is_default": new is None}
             events.record(conn, "cluster", "config", CHANGED, payload, by=by)
@@ -96,7 +96,6 @@ def listing(db: Database) -> list[ConfigEntry]:
     entries = []
     for name, key in CLUSTER_KEYS.items():
         at, by = changes.get(name, (None, ""))
-        entries.append(
-            ConfigEntry(name, values.get(name, key.default), key.default, key.meaning, name in values, at, by)
-        )
+        default = default_of(name, values)
+        entries.append(ConfigEntry(name, values.get(name, default), default, key.meaning, name in values, at, by))
     return entries

@@ -8,7 +8,7 @@ from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWr
 
 from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records import cluster_config, operations, usage
-from fleet.model import storage_pools
+from fleet.model import recovery_pace, storage_pools
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
@@ -110,9 +110,17 @@ def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
 
 
+def _with_short_silence(sample: SampleIn) -> SampleIn:
+    seconds = recovery_pace.allowed_silence_seconds(sample.age_seconds)
+    return replace(sample, metrics={**sample.metrics, recovery_pace.SILENCE_METRIC: seconds})
+
+
 @node_call("samples.publish")
-def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
-    """Store the reports, which are keyed by node id, and add the length of each node's queue."""
+def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace: bool = False) -> int | None:
+    """Store the reports, which are keyed by node id, and add the length of each node's queue.
+
+    Return the seconds until the next sample if the caller `follows_pace`. compat(0.3.0): its nodes accept only None.
+    """
     taken = {
         node_id: _with_checked_pools(_with_checked_hardware(report), report) for node_id, report in reports.items()
     }
@@ -127,11 +135,14 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
         batch = [replace(sample, failed={**sample.failed, "queue": error.detail}) for sample in taken.values()]
     # No cache: an old ratio would undo the limits that `set-config` has just published.
     config = cluster_config.load(scope.db)
+    if follows_pace and config.pace is recovery_pace.FAST and not config.is_max_age_set:
+        batch = [_with_short_silence(sample) for sample in batch]
     ids = {sample.node_name: node_id for node_id, sample in taken.items()}
     guest_loads = {report.sample.node_name: report.guest_loads for report in reports.values()}
     samples.publish(scope.db, batch, config, ids, guest_loads)
     memory = {uuid: sizes for report in reports.values() for uuid, sizes in report.guest_memory.items()}
     usage.record(scope.db, memory, node_id=scope.node_id)
+    return config.pace.sample_seconds if follows_pace else None
 
 
 @node_call("nodes.announce_stop", Lane.HEARTBEAT)

@@ -126,9 +126,10 @@ def worker_answers(ctx: Context, node: NodeView) -> bool:
     """Whether the worker is alive, even if its hypervisor hangs. Raises QueueUnavailable if Redis fails."""
     if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
         return False
+    # compat(0.1.0): its worker ignores `ping`, and lists its domains as the other fields say.
+    question = {"ping": True, "node": node.name, "adopt": None, "requests": False}
     try:
-        # compat(0.1.0): its worker ignores `ping`, and lists its domains as the other fields say.
-        ctx.ask(node.node_id, {"ping": True, "node": node.name, "adopt": None, "requests": False})
+        ctx.ask(node.node_id, {**question, "answer_seconds": ctx.configuration().pace.ping_seconds})
     except WorkerUnavailable as error:
         return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
     return True

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from fleet.ledger.records import leases
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.errors import ApiUnavailable
+from fleet.model.recovery_pace import FAST
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger, logged_errors
 
@@ -46,7 +47,7 @@ class ServiceWatch:
         ctx = self._ctx
         period = None
         with logged_errors(_log, "fencing.service_gap", "fencing.watch_broke"), suppress(LeaseLost):
-            if lease and ctx.configuration().auto_evacuate:
+            if lease and (ctx.configuration().auto_evacuate or ctx.configuration().pace is FAST):
                 # An unexpired lease shows that the database also accepts writes.
                 with ctx.database.read() as conn:
                     leases.check(conn, lease)

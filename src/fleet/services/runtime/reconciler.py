@@ -19,6 +19,7 @@ from fleet.ledger.records import addresses, leases, watches
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
+from fleet.model.recovery_pace import FAST, NORMAL
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
@@ -28,6 +29,7 @@ from fleet.telemetry import get_logger, logged_errors
 
 LEASE_NAME: Final = "reconciler"
 LEASE_SECONDS: Final = 15
+URGENT_PAUSE_SECONDS_MAX: Final = 2.0  # after a failover of the database, a recovery may be waiting
 RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
 RETENTION_BACKLOG_SECONDS: Final = 1.0
@@ -49,6 +51,7 @@ class PeriodicTask:
 
     task: Callable[[], object]
     seconds: float
+    pause_seconds_max: float = PAUSE_SECONDS_MAX
     _due: float = float("-inf")
     _pause: float = PAUSE_SECONDS_MIN
 
@@ -62,7 +65,7 @@ class PeriodicTask:
         except (DatabaseUnavailable, QueueUnavailable) as error:
             _log.warning("task.postponed", task=self.task.__qualname__, reason=error.detail, pause_seconds=self._pause)
             self._due = monotonic() + self._pause
-            self._pause = min(PAUSE_SECONDS_MAX, self._pause * 2)
+            self._pause = min(self.pause_seconds_max, self._pause * 2)
 
 
 @dataclass
@@ -70,9 +73,15 @@ class Leadership:
     database: Database
     holder: str
     lease: LeaderLease | None = None
+    must_stand_back: Callable[[], bool] = lambda: False
 
     def acquire(self) -> LeaderLease | None:
         """Renew the lease or try to take it. None: another process leads."""
+        if self.must_stand_back():
+            if self.lease:
+                _log.warning("leadership.resigned", name=LEASE_NAME, holder=self.holder, reason="its node is missing")
+            self.resign()
+            return None
         if self.lease and not leases.renew(self.database, self.lease, LEASE_SECONDS):
             _log.warning("leadership.lost", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
             self.lease = None
@@ -99,6 +108,7 @@ class Reconciler:
     at_start: Callable[[], object] = lambda: None  # retried until it succeeds once
     monotonic: Callable[[], float] = time.monotonic
     scheduling: tuple[PeriodicTask, ...] = ()  # further tasks of the leader
+    steady_seconds: Callable[[LeaderLease], float] = lambda _lease: 0.0  # see `ServiceWatch`
 
     def __post_init__(self) -> None:
         self._changed_after = float("-inf")
@@ -108,10 +118,11 @@ class Reconciler:
         self._event_counts = PeriodicTask(self.count_events, EVENT_COUNTS_SECONDS)
         self._rules = PeriodicTask(self.count_broken_rules, RULES_SECONDS_MIN)
         self._halted = PeriodicTask(self.find_halted_guests, guest_troubles.RENEW_SECONDS_MIN)
-        self._renewal = PeriodicTask(self.leadership.acquire, seconds=5)
+        self._renewal = PeriodicTask(self.leadership.acquire, seconds=5, pause_seconds_max=URGENT_PAUSE_SECONDS_MAX)
+        self._missing = PeriodicTask(self.mark_missing, NORMAL.check_seconds, URGENT_PAUSE_SECONDS_MAX)
         self._tasks = (PeriodicTask(self.at_start, float("inf")), self._renewal)
         self._leader_tasks = (
-            PeriodicTask(self.mark_missing, seconds=10),
+            self._missing,
             PeriodicTask(self.sweep, seconds=3),
             PeriodicTask(self.pass_if_due, seconds=2),
             PeriodicTask(self.clean_namespaces, seconds=10),
@@ -141,7 +152,13 @@ class Reconciler:
             self.leadership.lease = None
 
     def mark_missing(self) -> list[str]:
-        names = samples.mark_missing(self.database, self.config().node_metrics_max_age_seconds)
+        config = self.config()
+        self._missing.seconds = config.pace.check_seconds
+        lease = self.leadership.lease
+        # A failover silences all nodes for about as long as the fast pace allows.
+        could_be_heard = lease is not None and self.steady_seconds(lease) >= FAST.fence_after_seconds
+        is_fast = config.pace is FAST and could_be_heard
+        names = samples.mark_missing(self.database, config.node_metrics_max_age_seconds, is_fast=is_fast)
         for name in names:
             _log.warning("node.missed", node=name)
         return names

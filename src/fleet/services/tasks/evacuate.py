@@ -164,7 +164,7 @@ def _has_worker_returned(ctx: Context, task: Task, node: NodeView, *, has_detach
 
 def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
     age = node.sample_age_seconds
-    limit = ctx.configuration().node_metrics_max_age_seconds
+    limit = node.sign_of_life_seconds(ctx.configuration().node_metrics_max_age_seconds)
     if age is None or age >= limit:
         return None
     return f"its last sample is {age:.0f} s old, and counts for {limit} s"

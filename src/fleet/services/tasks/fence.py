@@ -39,13 +39,12 @@ from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fence_levels
+from fleet.services.recovery.control_hosts import ControlHosts
 from fleet.services.recovery.fence_levels import Reading
 from fleet.services.tasks import fence_findings
 from fleet.telemetry import get_logger, logged_errors
 
 TURN_SECONDS: Final = 1.0
-CHECK_SECONDS: Final = 10.0  # between two looks at the missing nodes
-PROBE_SECONDS: Final = 60.0  # between two reads of the power of a node that must not be switched off
 INTERRUPTED: Final = "the reconciler stopped, or lost its lease or its database; the node may be on or off"
 NOT_DUE: Final = "the node has returned or was evacuated, or the settings have changed"
 ON_AGAIN: Final = "the node reads as on again after its fencing"
@@ -78,7 +77,7 @@ class Fencer:
                 continue
             with logged_errors(_log, "fencing.postponed", "fencing.broke"), suppress(LeaseLost):
                 self.serve_requests(lease)
-                if self.ctx.elapsed() - checked_at >= CHECK_SECONDS:
+                if self.ctx.elapsed() - checked_at >= self.ctx.configuration().pace.check_seconds:
                     checked_at = self.ctx.elapsed()
                     self.fence_missing(lease)
 
@@ -105,7 +104,7 @@ class Fencer:
         for outage in sorted(cluster.outages, key=self._seconds_since_probe, reverse=True):
             # An error with one node must not hide the others.
             with logged_errors(_log, "fencing.not_checked", node=outage.name):
-                if outage.is_due(config) and not outage.awaits_retry and self._recover(lease, outage, cluster):
+                if outage.is_due(config) and not outage.awaits_retry(config) and self._recover(lease, outage, cluster):
                     return
 
     def _recover(self, lease: LeaderLease, outage: Outage, cluster: ClusterFacts) -> bool:
@@ -116,7 +115,7 @@ class Fencer:
         if self._objection(lease, outage, is_off=outage.is_proven_off) is None:
             self._fence(lease, outage, levels, is_off=outage.is_proven_off)
             return True
-        if outage.is_proven_off or self._seconds_since_probe(outage) < PROBE_SECONDS:
+        if outage.is_proven_off or self._seconds_since_probe(outage) < self.ctx.configuration().pace.probe_seconds:
             return False
         self._probed_at[outage.name] = self.ctx.elapsed()
         if self._objection(lease, outage, is_off=True):
@@ -159,10 +158,12 @@ class Fencer:
         """Check all conditions. The ledger is read after the slow ones, so that its facts are fresh."""
         ctx = self.ctx
         name = seen.name
+        needed_server = None if is_off else ControlHosts(ctx).why_needed(self.devices[name].runs)
         try:
             findings = fence_findings.find(ctx, nodes.get(ctx.database, name), is_off=is_off)
         except (Conflict, NoSuch):
             return NOT_DUE
+        findings = replace(findings, needed_server=needed_server)
         ctx.configuration.forget()
         if findings.worker_answers:
             self._answered_at[name] = ctx.elapsed()
@@ -192,6 +193,7 @@ class Fencer:
             steady_seconds=self.steady_seconds(lease),
             config=self.ctx.configuration(),
             is_off=is_off,
+            is_own_host=outage.name == self.ctx.settings.node_name,
         )
         if refusal and refusal.reason not in outage.reported:
             leases.fenced(self.ctx.database, lease, outages.record_refusal, outage, refusal)
@@ -246,7 +248,8 @@ class Fencer:
     def _sign_of_life(self, fencing: Fencing) -> str | None:
         node = nodes.get(self.ctx.database, fencing.node)
         age = node.sample_age_seconds
-        is_fresh = age is not None and age < self.ctx.configuration().node_metrics_max_age_seconds
+        max_age_seconds = self.ctx.configuration().node_metrics_max_age_seconds
+        is_fresh = age is not None and age < node.sign_of_life_seconds(max_age_seconds)
         if fencing.action is FenceAction.CHECK and is_fresh:
             return f"its last sample is only {age:.0f} s old"
         with suppress(QueueUnavailable):  # the agent's word stands, and an evacuation asks again

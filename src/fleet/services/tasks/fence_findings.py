@@ -5,11 +5,12 @@ from dataclasses import replace
 
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import QueueUnavailable
 from fleet.model.fence_conditions import NodeFindings
 from fleet.model.lifecycle import InstanceState
+from fleet.model.node import NodeState
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
 from fleet.placement.moves.replicas import HELD_BY_SIBLINGS
@@ -39,7 +40,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
                 replicas.append(f"{move.name} ({HELD_BY_SIBLINGS})")
             elif instance.state is InstanceState.RUNNING:
                 runs_guest = True
-            if not (waits or _restarts(move)):
+            if not (waits or _restarts(ctx, node, move)):
                 stuck.append(f"{move.name} ({move.why})")
             elif any(disk.pool in unblockable for disk in instance.disks):
                 stuck.append(f"{move.name} ({blocker.NO_KEY})")
@@ -80,6 +81,12 @@ def _may_run(ctx: Context, instance: InstanceView) -> bool:
     return instance.state not in {InstanceState.DELETING, InstanceState.DELETED}
 
 
-def _restarts(move: Move) -> bool:
+def _restarts(ctx: Context, node: NodeView, move: Move) -> bool:
+    if move.state is MoveState.WAITING and move.details.get("action") == EvacuationMethod.RESTART:
+        # A guest that was leaving has its room. The evacuation ends that migration, which needs the other node's word.
+        reservation = migration.reservation(ctx.database, move.instance_uuid)
+        if reservation and reservation.source == node.node_id and reservation.shares_all:
+            (destination,) = observed_domains.nodes(ctx.database, [reservation.destination])
+            return destination.state == NodeState.ACTIVE
     keeps_data = move.details.get("action") in {EvacuationMethod.RESTART, EvacuationMethod.CREATE}
     return keeps_data and move.state is MoveState.PLANNED and move.destination is not None

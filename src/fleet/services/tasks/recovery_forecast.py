@@ -21,6 +21,7 @@ from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestCache
 from fleet.services.recovery import blocker
+from fleet.services.recovery.control_hosts import ControlHosts
 from fleet.services.tasks import fence_findings, steps
 from fleet.telemetry import get_logger, logged_errors
 
@@ -62,10 +63,12 @@ class Forecaster:
         self.waiting_replicas = {}
         found = {}
         candidates = []
+        control_hosts = ControlHosts(ctx)
         for node in recovery_obstacles.nodes(ctx.database):
             refusal = fence_conditions.lasting_refusal(
                 self._devices.get(node.name), node.scheduling, has_old_worker=node.has_old_worker
             )
+            refusal = refusal or control_hosts.foreseen_refusal(node.name, self._devices[node.name].runs)
             if refusal:
                 found[node.name] = refusal
             else:

@@ -34,6 +34,20 @@
   changed_when: false
   check_mode: false
 
+# compat(0.3.0): its reconciler does not start with `runs` in the file.
+- name: Require that site.yml has run without sf_fence_control_hosts
+  vars:
+    sf_earlier_format: "{{ sf_revisions.results[1].files | sf_ledger_format }}"
+  ansible.builtin.command:
+    argv: [grep, -qs, '"runs":', /etc/sf/fence.json]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.control | intersect(ansible_play_hosts) }}"
+  when: sf_earlier_format != '' and sf_earlier_format < 'r0026'
+  register: sf_control_entries
+  failed_when: sf_control_entries.rc == 0
+  changed_when: false
+  check_mode: false
+
 # compat(0.3.0): it passes a list to the agent, which may switch only the first plug and report the host as off.
 - name: Require that no device in /etc/sf/fence.json has a list of plugs
   vars:

@@ -16,7 +16,7 @@
 # Without entries the file stays, empty, because a rollback may bring back a configuration that names it.
 - name: Write the fence file
   ansible.builtin.copy:
-    content: "{{ hostvars | sf_fence_document(groups) | to_nice_json }}\n"
+    content: "{{ hostvars | sf_fence_document(groups, sf_addresses) | to_nice_json }}\n"
     dest: /etc/sf/fence.json
     owner: root
     group: sf-fence

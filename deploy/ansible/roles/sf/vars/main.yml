@@ -158,6 +158,7 @@ sf_switches:
   - {key: RESTORE_REBUILD, kind: flag}
   - {key: API_TLS, kind: flag}
   - {key: NODE_TOKENS, kind: flag}
+  - {key: FENCE_CONTROL_HOSTS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}
   - {key: API_DATABASE_URL, kind: text, secret: true, like: DATABASE_URL}
   - {key: RECONCILER_DATABASE_URL, kind: text, secret: true, like: DATABASE_URL}

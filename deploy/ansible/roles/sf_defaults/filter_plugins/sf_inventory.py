@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
+from ansible.module_utils.parsing.convert_bool import boolean
 from ansible.template import accept_lazy_markers
 from ansible.utils.display import Display
 from jinja2 import pass_context
@@ -21,7 +22,7 @@ sys.path.insert(0, str(SOURCE))
 from fleet.model.cluster_config import cluster_key
 from fleet.model.config_value import ConfigError, format_value
 from fleet.model.device_file import parse_device_file
-from fleet.model.fence_devices import parse_devices
+from fleet.model.fence_devices import SERVERS, parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.page_reservation import parse_reservation
 from fleet.model.pool_setting import PoolLocation, RbdLocation, overlap_with_default, parse_pools
@@ -65,8 +66,6 @@ PINNED_PACKAGE = re.compile(r"[A-Za-z0-9][\w.-]*(\[[\w,.-]+\])?==[0-9][\w.!+-]*"
 # The daemons' sandbox hides these folders, or makes them read-only.
 SANDBOXED = re.compile(r"/(boot|dev|efi|etc|home|opt/sf|root|run/user|tmp|usr|var/tmp)(?=/|$)")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
-# Fencing one of these hosts can take down the service that would restart its guests.
-NEVER_FENCED_AUTOMATICALLY = ("control", "mariadb", "redis", "database_nodes")
 # Each authority's key on the controller, the variable that says whether a host uses it, and its certificate there.
 AUTHORITIES = (
     ("ca.key", "sf_has_tls", "/etc/sf/tls/ca.pem"),
@@ -147,7 +146,7 @@ def run_faults(context: Context, nodes: Sequence[str], *, canaries: Sequence[str
         if first != node:
             faults.append(f"{node}: sf_node_name is {_shown(name)}, which is also the name of {first}")
     try:
-        parse_devices(fence_document(variables["hostvars"], variables["groups"]), "")
+        parse_devices(fence_document(variables["hostvars"], variables["groups"], variables["sf_addresses"]), "")
     except ConfigError as error:
         faults += [f"sf_fence of {problem.key.removeprefix('nodes.')}: {problem.reason}" for problem in error.problems]
     return faults
@@ -200,16 +199,25 @@ def any_fenced(hostvars: Mapping[str, Mapping[str, Any]]) -> bool:
     return any("sf_fence" in host and host["sf_fence"] != {} for host in hostvars.values())
 
 
-def fence_document(hostvars: Mapping[str, Mapping[str, Any]], groups: Mapping[str, Sequence[str]]) -> dict[str, Any]:
+def fence_document(
+    hostvars: Mapping[str, Mapping[str, Any]], groups: Mapping[str, Sequence[str]], addresses: Mapping[str, str]
+) -> dict[str, Any]:
     """Return the content of FENCE_FILE."""
-    manual_hosts = {host for group in NEVER_FENCED_AUTOMATICALLY for host in groups.get(group, [])}
+    # With a server of the operator's own, nothing says what these hosts run, or under which address.
+    unknown_hosts = [] if groups.get("mariadb") and groups.get("redis") else groups.get("database_nodes", [])
     entries = {}
     for name, host in hostvars.items():
         entry = host.get("sf_fence", {})
         if entry == {}:
             continue
-        if name in manual_hosts and isinstance(entry, Mapping):
-            entry = {**entry, "manual": True}
+        runs = {group: addresses[name] for group in SERVERS if name in groups.get(group, [])}
+        if isinstance(entry, Mapping) and (runs or name in groups.get("database_nodes", [])):
+            has_opted_in = boolean(host.get("sf_fence_control_hosts", False), strict=False)
+            stated = entry.get("runs", {})
+            if not has_opted_in or (name in unknown_hosts and not stated):
+                entry = {**entry, "manual": True}
+            elif isinstance(stated, Mapping):
+                entry = {**entry, "runs": {**runs, **stated}}
         entries[str(host.get("sf_node_name", name))] = entry
     return {"nodes": entries}
 
