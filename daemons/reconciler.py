@@ -39,6 +39,8 @@ def read_devices(settings: Settings, _: argparse.Namespace) -> dict[str, FenceDe
     if devices:  # nothing is fenced automatically unless an API answers
         settings.require("API_URL")
         check_api_url(settings)
+    if any(device.ends_with_ceph for device in devices.values()):
+        settings.require("CEPH_BLOCKLIST_KEY_FILE")
     return devices
 
 
@@ -81,12 +83,19 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         runner.start(context, current_lease, daemon.stop)
         if settings.api_urls:
             threading.Thread(target=watch.run, args=(current_lease, daemon.stop), name="services", daemon=True).start()
-        fencer = Fencer(ctx=context, devices=daemon.prepared, steady_seconds=watch.steady_seconds, stop=daemon.stop)
+        blocklist = blocklist_of(settings)
+        fencer = Fencer(
+            ctx=context,
+            devices=daemon.prepared,
+            blocklist=blocklist,
+            steady_seconds=watch.steady_seconds,
+            stop=daemon.stop,
+        )
         fencing_thread = threading.Thread(target=fencer.run, args=(current_lease,), name="fencing", daemon=True)
         fencing_thread.start()
         forecast = partial(Forecaster(context, daemon.prepared).run, current_lease, daemon.stop)
         threading.Thread(target=forecast, name="recovery-forecast", daemon=True).start()
-        blocking = partial(blocker.run, context, blocklist_of(settings), current_lease, daemon.stop)
+        blocking = partial(blocker.run, context, blocklist, current_lease, daemon.stop)
         threading.Thread(target=blocking, name="blocks", daemon=True).start()
         daemon.notifier.ready()
         with presence.announced(db, settings.node_name):

@@ -14,6 +14,7 @@ from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attach import Consoles
 from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
+from fleet.agent.block_watch import BlockWatch
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, image_cache_of, simulated_drivers
@@ -94,6 +95,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     # First, because a guest that a killed worker has left frozen must not wait for the API.
     storage = _watch_storage(settings, drivers(node), daemon.stop) if node else None
     pools = Pools.of(settings) if node else None
+    block_watch = _watch_blocks(settings, drivers(node), pools, daemon.stop) if pools else None
     client = connect(settings.redis_url, blocking=True)
     control = _reach_control_plane(settings, daemon, node, slots)
     if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):
@@ -122,6 +124,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             node=node,
             machine=ThisMachine() if node and settings.node_backend == LIBVIRT else None,
             lockless_pools=lockless_pools(settings) if node else frozenset(),
+            is_stopped_by_block=block_watch.has_stopped if block_watch else lambda _uuid: False,
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
             require_storage=storage.require_online if storage else lambda: None,
@@ -141,7 +144,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             settings.node_name,
             consoles=consoles,
             blobs_path=settings.blobs_path,
-            unblocker=Unblocker(worker) if node else None,
+            unblocker=Unblocker(worker, block_watch.stopping) if block_watch else None,
         )
         threads["questions"] = partial(answer_questions, client, loop.node_ids, answer, lost=loop.inbox.doubt_server)
         if node and settings.node_backend == LIBVIRT and settings.node_token_file:
@@ -161,6 +164,15 @@ def _watch_storage(settings: Settings, driver: Hypervisor, stop: Event) -> Worke
             return storage
     Thread(target=storage.thaw_when_online, args=(stop,), name="thaw", daemon=True).start()
     return storage
+
+
+def _watch_blocks(settings: Settings, driver: Hypervisor, pools: Pools, stop: Event) -> BlockWatch:
+    """This must not wait for the control plane: a node is blocked because it cannot reach that."""
+    names = lockless_pools(settings)
+    watch = BlockWatch(driver, names, lambda name: pools[name].is_blocked(), settings.blobs_path)
+    if names:
+        Thread(target=watch.run, args=(stop,), name="blocks", daemon=True).start()
+    return watch
 
 
 def _watch_own_node(worker: WorkerContext, loop: Worker) -> Threads:

@@ -10,9 +10,11 @@ from fleet.ledger.nodes import blocks, samples
 from fleet.ledger.records import instances, leases, operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import WorkerSilent
+from fleet.model.node import Scheduling
 from fleet.model.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
+from fleet.services.inventory import nodes
 from fleet.services.recovery import blocker
 from fleet.services.tasks import evacuate, steps
 from fleet.storage.blocklist import Listing
@@ -47,7 +49,8 @@ class StandInBlocklist:
 class BlockSite:
     """The instance `uuid` runs on the node a."""
 
-    def __init__(self, db, folder):
+    def __init__(self, db, folder, other_pools=()):
+        self.other_pools = dict(other_pools)
         self.db = db
         self.ctx = replace(placement_setup.context(db), ask=self._ask)
         self.ceph = StandInBlocklist()
@@ -68,9 +71,22 @@ class BlockSite:
 
     def sample(self, name, **fields):
         pool = PoolSample(storage="ceph", total_gb=99, free_gb=99, foreign_gb=0, identity="fsid/1/id")
-        pools = {"vms": {**asdict(pool), "client_addresses": ADDRESSES[name], **fields}}
+        pools = {"vms": {**asdict(pool), "client_addresses": ADDRESSES[name], **fields}, **self.other_pools}
         fleet_setup.publish(self.db, name, cpus=8, cpu_max_per_instance=8, disk_gb=9, storage_pools=pools)
         self.ctx.views.refresh()
+
+    def add_guest(self, name="other", **fields):
+        """Run a further instance on the node a."""
+        self._schedule_others(Scheduling.CORDONED)
+        uuid = placement_setup.created(self.ctx, name=name, disk_gb=1, **fields).uuid
+        self._schedule_others(Scheduling.ENABLED)
+        self.work(uuid)
+        assert self.where(uuid) == ("running", "a")
+        return uuid
+
+    def where(self, uuid):
+        instance = instances.get(self.db, uuid)
+        return instance.state, instance.node
 
     def freeze(self, name):
         self.dead.add(name)
@@ -96,13 +112,14 @@ class BlockSite:
     def reconcile(self):
         blocker.advance(self.ctx, self.ceph, self.lease)
 
-    def work(self):
+    def work(self, uuid=None):
         """Let the living nodes attempt each open operation once, and return what those still wait for."""
         execute(self.db, "UPDATE operations SET next_attempt_at = 0")
-        for operation in operations.all_open(self.db, self.uuid):
+        uuid = uuid or self.uuid
+        for operation in operations.all_open(self.db, uuid):
             if operation.node not in self.dead:
                 carry_out(self.workers[operation.node], operation.uuid)
-        return " ".join(operation.error for operation in operations.all_open(self.db, self.uuid) if operation.error)
+        return " ".join(operation.error for operation in operations.all_open(self.db, uuid) if operation.error)
 
     def block(self, name="a"):
         return blocks.get(self.db, name)
@@ -116,6 +133,11 @@ class BlockSite:
             for name, driver in self.drivers.items()
             if any(domain.state is DomainState.RUNNING for domain in driver.domains())
         }
+
+    def _schedule_others(self, scheduling):
+        for name in ("b", "c"):
+            nodes.schedule(self.db, name, scheduling, ADMIN)
+            self.sample(name)
 
     def _ask(self, node_id, question):
         [name] = [name for name in self.ids if self.ids[name] == node_id]

@@ -103,6 +103,7 @@ class WorkerContext:
     node: str = ""  # the only node whose operations the worker may take; empty: any
     machine: Machine | None = None  # None: the guests are simulated
     lockless_pools: frozenset[str] = frozenset()  # no lock keeps a second writer out of these
+    is_stopped_by_block: Callable[[str], bool] = lambda _uuid: False
     measuring: threading.Lock = field(default_factory=threading.Lock)  # held by the thread that measures `machine`
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time

@@ -45,7 +45,12 @@ class GuestWatcher:
     """Only `poll` calls the control plane. The other methods compare the guests with how they were last seen."""
 
     def __init__(
-        self, control: ControlPlane, node: str, driver: Hypervisor, monotonic: Callable[[], float] = time.monotonic
+        self,
+        control: ControlPlane,
+        node: str,
+        driver: Hypervisor,
+        monotonic: Callable[[], float] = time.monotonic,
+        is_stopped_by_block: Callable[[str], bool] = lambda _uuid: False,
     ) -> None:
         self.control = control
         self.node = node
@@ -53,6 +58,7 @@ class GuestWatcher:
         self.report = NodeReport(control, node)
         self.oom_kills = OomKills(monotonic=monotonic)
         self._monotonic = monotonic
+        self._is_stopped_by_block = is_stopped_by_block
         self._domains: dict[str, Domain] = {}  # fleet's own; like the next four, by uuid
         self._sights: dict[str, _Sight | None] = {}  # None: the domain is foreign
         self._facts: dict[str, Mapping[str, Any]] = {}
@@ -236,7 +242,10 @@ class GuestWatcher:
             panics.handle(self.control, self.driver, guest, domain)
         elif _state_differs(guest, domain):
             is_victim = guest.uuid in self.oom_kills.victims
-            self.control.call(guests.report_state, *ids, running=running, cause=domain.stopped_by, oom_kill=is_victim)
+            cause = domain.stopped_by
+            if cause == StopCause.FORCED and self._is_stopped_by_block(guest.uuid):
+                cause = StopCause.BLOCKED
+            self.control.call(guests.report_state, *ids, running=running, cause=cause, oom_kill=is_victim)
         elif (running or reason) and reason != guest.pause_reason:
             self.control.call(guests.report_pause, *ids, reason)
         elif running and guest.panicked and self.driver.has_rebooted(guest.uuid):

@@ -58,7 +58,9 @@ class Reporter:
         self._worker = worker
         self._clock = worker.monotonic
         self._driver = worker.hypervisor_of(worker.node)
-        self._guests = GuestWatcher(worker.control, worker.node, self._driver, worker.monotonic)
+        self._guests = GuestWatcher(
+            worker.control, worker.node, self._driver, worker.monotonic, worker.is_stopped_by_block
+        )
         self.report = self._guests.report
         self._idleness = IdleWatcher(worker, self.report.node_ids, worker.monotonic)
         self._comparison = Comparison(worker.control, worker.hypervisor_of, self.report.node_ids)

@@ -23,9 +23,9 @@ _log = get_logger(__name__)
 
 
 class Unblocker:
-    def __init__(self, worker: WorkerContext) -> None:
+    def __init__(self, worker: WorkerContext, stopping: "threading.Lock | None" = None) -> None:
         self._worker = worker
-        self._stopping = threading.Lock()
+        self._stopping = stopping or threading.Lock()
 
     def answer(self, question: Message) -> Message:
         """Raises HypervisorError without a proof. The stops can outlast the question, which is then repeated."""
@@ -42,13 +42,13 @@ class Unblocker:
         worker = self._worker
         driver = worker.hypervisor_of(worker.node)
         for domain in driver.domains():
-            if _is_writer(domain, pools) and worker.control.call(unblocking.may_stop, worker.node, domain.uuid):
+            if is_writer(domain, pools) and worker.control.call(unblocking.may_stop, worker.node, domain.uuid):
                 _log.warning("guest.stopped_for_unblock", instance_id=domain.uuid)
                 driver.stop(domain.uuid, force=True)
         self._await_attempts(pools)
         domains = driver.domains()
         for domain in domains:
-            if _is_writer(domain, pools):
+            if is_writer(domain, pools):
                 raise refused(f"guest {domain.name} still runs")
         return {"other_guests": [domain.uuid for domain in domains if domain.owned and domain.state.holds_capacity]}
 
@@ -65,5 +65,5 @@ class Unblocker:
                 worker.sleep(POLL_SECONDS)
 
 
-def _is_writer(domain: Domain, pools: Collection[str]) -> bool:
+def is_writer(domain: Domain, pools: Collection[str]) -> bool:
     return domain.owned and domain.state.holds_capacity and any(pool in pools for pool in domain.pools)

@@ -10,7 +10,7 @@ from typing import Final
 
 from fleet.config.plain_file import read_plain, syntax_hints
 from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.fence_devices import FenceDevice, parse_devices
+from fleet.model.fence_devices import CEPH, FenceDevice, parse_devices
 
 AGENTS_FOLDER: Final = "/usr/sbin"  # it is not in the PATH of ordinary users
 # Any other option may be a flag, for which YAML's `no` is meant as false.
@@ -41,6 +41,7 @@ def read_fence_file(path: Path) -> dict[str, FenceDevice]:
     problems = []
     for node, entry in parse_devices(document, str(path)).items():
         programs = {device.agent: shutil.which(device.agent, path=folders) or "" for device in entry.all_devices}
+        programs[CEPH] = CEPH  # a level, not the program of that name
         for device in entry.all_devices:
             if not programs[device.agent]:
                 agent = f"the agent of {device.position}" if device.position else "its agent"

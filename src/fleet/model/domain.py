@@ -36,6 +36,7 @@ class StopCause(StrEnum):
     FORCED = "forced"
     CRASHED = "crashed"
     PANICKED = "panicked"  # only in a worker's report: the domain still holds the guest that has panicked
+    BLOCKED = "blocked"  # only in a worker's report: it has ended the guest, because Ceph has blocked the host
     SAVED = "saved"  # its memory is in a file
     HOST = "host"  # the host restarted, or the domain has never run
 

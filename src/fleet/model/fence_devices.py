@@ -11,6 +11,7 @@ from fleet.model.labels import is_label
 
 SERVERS: Final = ("control", "mariadb", "redis")  # the keys of `runs`; `control` is an API with a reconciler
 _ADDRESS: Final = re.compile(r"[\w.:%-]+")
+CEPH: Final = "ceph"  # in place of an agent: the level that blocks the node in Ceph, and cuts no power
 _AGENT: Final = re.compile(r"[\w.+-]+|/[^\x00-\x1f]+")
 _OPTION: Final = re.compile(r"[a-z][a-z0-9_-]*")
 _LOGS_SECRETS: Final = "can make the agent log its password"
@@ -60,9 +61,13 @@ class FenceDevice:
 
     @property
     def levels(self) -> tuple["Level", ...]:
-        """Each plug is a device of its own. Given a list, some agents switch and read only its first plug."""
-        listed = ((self,), *self.fallbacks)
+        """Those that cut the power. Each plug is a device: given a list, some agents switch and read only the first."""
+        listed = [level for level in ((self,), *self.fallbacks) if level[0].agent != CEPH]
         return tuple(tuple(outlet for device in level for outlet in _one_per_plug(device)) for level in listed)
+
+    @property
+    def ends_with_ceph(self) -> bool:
+        return self.all_devices[-1].agent == CEPH
 
     @property
     def all_devices(self) -> list["FenceDevice"]:
@@ -104,7 +109,7 @@ def _device(entry: Mapping[str, Any], position: str = "") -> FenceDevice:
     options = {
         name: _text(value)
         for name, value in entry.get("options", {}).items()
-        if not _is_left_out(entry["agent"], _canonical(name), value)
+        if not _is_left_out(entry["agent"], canonical(name), value)
     }
     return FenceDevice(entry["agent"], options, position=position)
 
@@ -113,7 +118,7 @@ def _one_per_plug(device: FenceDevice) -> list[FenceDevice]:
     plugs = _listed_plugs(device.options)
     if len(plugs) < 2:
         return [device]
-    option = next(name for name in device.options if _canonical(name) == "plug")
+    option = next(name for name in device.options if canonical(name) == "plug")
     prefix = f"{device.position}, " if device.position else ""
     return [
         FenceDevice(device.agent, {**device.options, option: plug}, position=f"{prefix}plug {number} of {len(plugs)}")
@@ -122,7 +127,7 @@ def _one_per_plug(device: FenceDevice) -> list[FenceDevice]:
 
 
 def _listed_plugs(given: Mapping[str, str]) -> list[str]:
-    options = {_canonical(name): value for name, value in given.items()}
+    options = {canonical(name): value for name, value in given.items()}
     plugs = (plug.strip() for plug in options.get("plug", "").split(options.get("plug_separator") or ","))
     return list(dict.fromkeys(plug for plug in plugs if plug))
 
@@ -155,6 +160,18 @@ def _entry_problems(entry: Any) -> Iterator[str]:
                 yield from (f"{position}: {problem}" for problem in _device_problems(fallback))
             else:
                 yield f"{position}: must have `agent`, and may have only `options` besides"
+    yield from _ceph_problems([[entry], *fallbacks])
+
+
+def _ceph_problems(levels: list[list[Any]]) -> Iterator[str]:
+    for number, level in enumerate(levels, start=1):
+        for device in level:
+            if not isinstance(device, Mapping) or device.get("agent") != CEPH:
+                continue
+            if number < len(levels) or len(level) > 1:
+                yield "`ceph` must be the last level, and alone in it"
+            if device.get("options"):
+                yield "`ceph` takes no options; it uses CEPH_CONFIG_FILE and CEPH_BLOCKLIST_KEY_FILE"
 
 
 def _device_problems(entry: Mapping[str, Any]) -> Iterator[str]:
@@ -170,7 +187,7 @@ def _device_problems(entry: Mapping[str, Any]) -> Iterator[str]:
         if not isinstance(given, str) or not _OPTION.fullmatch(given):
             yield f"the name of option {position} must consist of lower-case letters, digits, '_' and '-'"
             continue
-        name = _canonical(given)
+        name = canonical(given)
         if name in _FORBIDDEN:
             yield f"the option `{name}` {_FORBIDDEN[name]}; remove it"
         elif name in seen:
@@ -200,7 +217,7 @@ def _text(value: str | int) -> str:
     return str(value)
 
 
-def _canonical(option: str) -> str:
+def canonical(option: str) -> str:
     name = option.replace("-", "_")
     return _FORMER_NAMES.get(name, name)
 
@@ -213,7 +230,7 @@ def _twins(devices: Mapping[str, FenceDevice]) -> Iterator[tuple[str, str]]:
     by_address: dict[object, list[tuple[str, Level, dict[str, str]]]] = defaultdict(list)
     listed = ((node, level, device) for node, entry in devices.items() for level in entry.levels for device in level)
     for node, level, device in listed:
-        options = {_canonical(name): value for name, value in device.options.items()}
+        options = {canonical(name): value for name, value in device.options.items()}
         address: object
         if "ip" in options:
             address = options["ip"].lower()

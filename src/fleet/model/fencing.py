@@ -1,4 +1,4 @@
-"""A fencing switches a node off, or reads its power. The leading reconciler carries it out.
+"""A fencing switches a node off, reads its power, or blocks it in Ceph. The leading reconciler carries it out.
 
 | state       | meaning                                                              | next                            |
 |-------------|----------------------------------------------------------------------|---------------------------------|
@@ -11,6 +11,9 @@
 
 Someone may switch a node on at any time. So only the transaction that ends a fencing starts an evacuation, and after
 an operator's fencing an automatic check first looks for a sign of life.
+
+An automatic `off` becomes a `block` when it reaches the level `ceph`. That is done once its evacuation is stored,
+whose moves wait for the blocklist. It never proves that the node is off.
 """
 
 from dataclasses import dataclass
@@ -23,6 +26,7 @@ PICK_UP_SECONDS: Final = 120  # an older request must not surprise the operator 
 class FenceAction(StrEnum):
     OFF = "off"
     CHECK = "check"
+    BLOCK = "block"
 
 
 class FencingState(StrEnum):

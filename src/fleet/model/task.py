@@ -10,6 +10,7 @@ DEADLINE_SECONDS_MAX: Final = 30 * 86_400
 PARALLEL: Final = 2  # concurrent migrations from one node, unless a drain asks for another number
 PARALLEL_MAX: Final = 64
 PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
+BLOCKED_ONLY: Final = "blocked_only"  # in the details of an evacuation
 
 
 class TaskKind(StrEnum):
@@ -102,6 +103,11 @@ class Task:
     def is_in_wave(self) -> bool:
         """Whether it is a drain of a maintenance. Such a drain moves no pin, and leaves stopped guests alone."""
         return "staying" in self.details
+
+    @property
+    def is_blocked_only(self) -> bool:
+        """Whether it evacuates a node that is cut off from Ceph, but may be on."""
+        return BLOCKED_ONLY in self.details
 
     @property
     def only_waits(self) -> bool:

@@ -353,6 +353,10 @@ class Pool(ABC):
     def require_unstalled(self) -> None:  # noqa: B027 - optional
         """Raises StorageOffline if QEMU is known to wait for the pool, also for room in it. This never blocks."""
 
+    def is_blocked(self) -> bool:
+        """Whether the storage says, just now, that it has blocked this host. Silence or another error is a no."""
+        return False
+
     @abstractmethod
     def offline(self, cause: str) -> StorageOffline:
         """Return the error that names the pool, its place and this cause."""

@@ -46,3 +46,24 @@ def test_each_plug_of_a_list_is_a_device_of_its_level(options, name):
 
     assert [[device.options[name] for device in level] for level in levels] == [["3", "4"], ["3", "4"]]
     assert [level[1].position for level in levels] == ["plug 2 of 2", "fallback 1, device 1, plug 2 of 2"]
+
+
+def test_ceph_is_a_last_level_that_cuts_no_power():
+    ceph = {"agent": "ceph"}
+    nodes = {"n1": ceph, "n2": ceph, "n3": outlet("3") | {"fallbacks": [[ceph]]}, "n4": outlet("4")}
+    entries = parse_devices({"nodes": nodes}, "").values()
+    assert [len(entry.levels) for entry in entries] == [0, 0, 1, 1]
+    assert [entry.ends_with_ceph for entry in entries] == [True, True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("entry", "problem"),
+    [
+        ({"agent": "ceph", "fallbacks": [[outlet("1")]]}, "must be the last level"),
+        (outlet("1") | {"fallbacks": [[outlet("2"), {"agent": "ceph"}]]}, "alone in it"),
+        ({"agent": "ceph", "options": {"ip": "mon"}}, "takes no options"),
+    ],
+)
+def test_misplaced_ceph_is_refused(entry, problem):
+    with pytest.raises(ConfigError, match=problem):
+        parse_devices({"nodes": {"n1": entry}}, "")

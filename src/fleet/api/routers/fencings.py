@@ -28,7 +28,7 @@ class FenceBody(StrictModel):
 class FencingAnswer(ResponseModel):
     id: str
     node: str
-    action: FenceAction
+    action: FenceAction = Field(description="`block`: the node is cut off from Ceph, and may still be on")
     automatic: bool
     state: FencingState
     reason: NullIfEmpty

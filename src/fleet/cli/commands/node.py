@@ -467,6 +467,8 @@ def fence(
     elif fencing["state"] != "done":
         reason = fencing["reason"] or "no reconciler has stored a result"
         print_error(f"{'check' if check else 'fencing'} of {name} {fencing['state']}: {reason}")
+    elif check and fencing["power"] is None:
+        cli.output.text(f"the level `ceph` works: fleet knows the addresses of {name}, and can read Ceph's blocklist")
     elif check:
         cli.output.text(f"the agent works: {name} is {fencing['power']}")
     else:

@@ -28,6 +28,24 @@ class Blocker(NamedTuple):
 
 FEATURES: Final = (
     _Feature(
+        since="r0026",
+        name="an evacuation after the fence level `ceph`",  # an earlier release would take the node for off
+        users=Sql("""
+            SELECT '' AS namespace, node AS name, id AS uuid FROM tasks
+            WHERE state = 'running' AND JSON_EXTRACT(details, '$.blocked_only') IS NOT NULL ORDER BY node LIMIT :limit
+        """),
+        remedy="let it finish, or run `fleet task cancel`",
+    ),
+    _Feature(
+        since="r0026",
+        name="stored fencings with the level `ceph`",  # an earlier release cannot list the fencings of such a node
+        users=Sql("""
+            SELECT DISTINCT '' AS namespace, node AS name, '' AS uuid FROM fencings WHERE action = 'block'
+            ORDER BY node LIMIT :limit
+        """),
+        remedy="in the database, run: DELETE FROM fencings WHERE action = 'block'",
+    ),
+    _Feature(
         since="r0025",
         name="a node with an RBD pool",  # an earlier release would evacuate it without a block
         users=Sql("""

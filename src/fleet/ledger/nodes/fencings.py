@@ -41,7 +41,8 @@ BEGIN = Sql(f"""
     UPDATE fencings SET state = 'running' WHERE id = :id AND state IN ('requested', 'running') AND NOT ({_IS_LATE})
 """)
 FINISH = Sql("""
-    UPDATE fencings SET state = :state, reason = :reason, power = :power, task_id = :task_id, finished_at = {now}
+    UPDATE fencings SET action = :action, state = :state, reason = :reason, power = :power, task_id = :task_id,
+        finished_at = {now}
     WHERE id = :id AND state IN ('requested', 'running')
 """)
 # The failure of a node that is not missing is shown for a while, so that an alert can see it.
@@ -67,7 +68,7 @@ def insert(conn: Connection, fencing: Fencing, outage_at: int | None = None) -> 
     if stored:
         return stored[0]
     INSERT.run(conn, asdict(fencing), outage_at=outage_at)
-    level = "warning" if fencing.action is FenceAction.OFF else "info"
+    level = "info" if fencing.action is FenceAction.CHECK else "warning"
     events.record(conn, "node", fencing.node, "fencing requested", _payload(fencing), level, by=fencing.by)
     return GET.load(Fencing, conn, id=fencing.id)[0]
 

@@ -28,7 +28,7 @@ CHOSEN_SCHEDULING: Final = """
         THEN 'enabled' ELSE n.scheduling END AS scheduling
 """
 _ATTEMPTS = """
-    FROM fencings f WHERE f.requested_by = '' AND f.action = 'off' AND f.state <> 'cancelled'
+    FROM fencings f WHERE f.requested_by = '' AND f.action <> 'check' AND f.state <> 'cancelled'
         AND f.created_at > {now} - 3600 * 1000000
 """
 _OUTAGE = "COALESCE(f.outage_at, f.id)"  # compat(0.2.0): its fencings name no outage
@@ -48,7 +48,7 @@ CLUSTER = Sql(f"""
     SELECT (SELECT COUNT(*) FROM nodes WHERE state <> 'deleted') AS nodes,
         (SELECT COUNT(*) FROM (SELECT DISTINCT f.node, {_OUTAGE} AS outage {_ATTEMPTS}) fenced) AS attempts,
         (SELECT MIN(node) FROM fencings
-            WHERE state IN ('requested', 'running') AND action = 'off' AND id <> :own) AS being_fenced
+            WHERE state IN ('requested', 'running') AND action <> 'check' AND id <> :own) AS being_fenced
 """)
 MISSING_AMONG = Sql("SELECT name FROM nodes WHERE name IN :names AND state = 'missing'")
 EVACUATING = Sql("SELECT node FROM tasks WHERE state = 'running' AND kind = 'evacuate' ORDER BY node")

@@ -29,6 +29,7 @@ from fleet.services.operations.submit import submit
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
 ABILITIES_CHARACTERS_MAX: Final = 32_768  # every cluster view contains them
 FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
+_START_CAUSES: Final = {StopCause.HOST: "its node was restarted", StopCause.BLOCKED: "its node was blocked in Ceph"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,9 +127,9 @@ def report_state(
         event = Event("instance", uuid, STOPPED_BY[StopCause.FORCED] if instance.sleeping else sleep.ASLEEP, where)
     elif running or instance.state is InstanceState.STOPPED or cause is None:
         return
-    elif cause == StopCause.HOST:
+    elif cause in _START_CAUSES:
         start = restart.start_after_failure(scope.ctx, instance)
-        payload = {"operation": start.uuid, "force": False, "cause": "its node was restarted"}
+        payload = {"operation": start.uuid, "force": False, "cause": _START_CAUSES[cause]}
         event = Event("instance", uuid, "instance start requested", payload)
     else:
         message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED_BY[cause]

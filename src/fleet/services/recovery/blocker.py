@@ -31,6 +31,7 @@ RETRY_SECONDS: Final = 5.0
 CHECK_SECONDS: Final = 60.0
 NO_KEY: Final = "the leading sf-reconciler has no CEPH_BLOCKLIST_KEY_FILE"
 OTHER_CLUSTER: Final = "CEPH_CONFIG_FILE of sf-reconciler names another cluster than the node's"
+NO_ADDRESS: Final = "the node has reported no RBD pool that it reaches from an address other than loopback"
 
 _log = get_logger(__name__)
 
@@ -87,6 +88,20 @@ def unblockable_pools(ctx: Context) -> dict[str, Sequence[str]]:
     return {block.name: block.pools for block in blocks.listing(ctx.database)}
 
 
+def why_unblockable(ctx: Context, blocklist: Blocklist | None, node: str) -> str | None:
+    """Test what a block of the node needs, without changing the blocklist."""
+    if blocklist is None:
+        return NO_KEY
+    block = blocks.get(ctx.database, node)
+    if block is None or not block.addresses:
+        return NO_ADDRESS
+    try:
+        listing = blocklist.read()
+    except OSError as error:
+        return error.strerror or str(error)
+    return OTHER_CLUSTER if _is_of_other_cluster(block, listing) else None
+
+
 @dataclass(kw_only=True)
 class _Round:
     ctx: Context
@@ -122,7 +137,7 @@ class _Round:
                 _store(self.ctx, self.lease, block, state=BlockState.BLOCKED, entries=[address])
 
     def _advance(self, block: Block) -> None:
-        if block.identity and not block.identity.startswith(self.listing.cluster):
+        if _is_of_other_cluster(block, self.listing):
             if _is_needless(self.ctx, block):
                 _end(self.ctx, self.lease, block)
             else:
@@ -201,6 +216,10 @@ class _Round:
         stored = leases.fenced(self.ctx.database, self.lease, blocks.get, block.name)
         if stored is None or stored.revision != block.revision:
             raise _Outdated
+
+
+def _is_of_other_cluster(block: Block, listing: Listing) -> bool:
+    return bool(block.identity) and not block.identity.startswith(listing.cluster)
 
 
 def _may_end(ctx: Context, block: Block) -> bool:

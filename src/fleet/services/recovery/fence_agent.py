@@ -10,6 +10,7 @@ kept: known phrases only select a hint.
 """
 
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -18,12 +19,16 @@ from contextlib import suppress
 from tempfile import TemporaryFile
 from typing import Final
 
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fence_devices import FenceDevice, canonical
 from fleet.model.fencing import Power
 
 SECONDS_MAX: Final = 120
 WATCH_SECONDS: Final = 1.0
 OUTPUT_BYTES_MAX: Final = 65_536
+IPMITOOL_WRAPPER: Final = "sf-ipmitool"  # the playbooks install it
+_IPMITOOL_AGENTS: Final = frozenset(
+    {"fence_ipmilan", "fence_ipmilanplus", "fence_idrac", "fence_ilo3", "fence_ilo4", "fence_ilo5", "fence_imm"}
+)
 _POWER_OF_STATUS: Final = {0: Power.ON, 2: Power.OFF}
 _PRIVATE_VARIABLES: Final = ("FLEET_", "DATABASE_URL", "REDIS_URL", "AUTH_SECRET", "METRICS_TOKEN", "NOTIFY_SOCKET")
 _HINTS: Final = {
@@ -51,23 +56,35 @@ class AgentBroken(AgentFailed):
 
 def power_off(device: FenceDevice, watch: Callable[[], None]) -> None:
     """`watch` is called before and while the agent runs. An exception from it kills the agent."""
-    code, failure = _run(device, "off", watch)
+    code, failure = _run(device, "off", watch, SECONDS_MAX)
     if _POWER_OF_STATUS.get(code) is Power.OFF:
         raise AgentBroken(str(failure))
     if code != 0:
         raise failure
 
 
-def read_power(device: FenceDevice, watch: Callable[[], None]) -> Power:
-    code, failure = _run(device, "status", watch)
+def read_power(device: FenceDevice, watch: Callable[[], None], seconds: float | None = None) -> Power:
+    code, failure = _run(device, "status", watch, seconds or SECONDS_MAX)
     if code not in _POWER_OF_STATUS:
         raise failure
     return _POWER_OF_STATUS[code]
 
 
-def _run(device: FenceDevice, action: str, watch: Callable[[], None]) -> tuple[int, AgentFailed]:
+def _hide_password(device: FenceDevice) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the agent's options and further variables. Some agents would put the password on a command line."""
+    options = {canonical(name): value for name, value in device.options.items()}
+    wrapper = shutil.which(IPMITOOL_WRAPPER) if device.agent.rpartition("/")[2] in _IPMITOOL_AGENTS else None
+    has_own_way = options.keys() & {"ipmitool_path", "use_sudo", "password_script", "passwd_script"}
+    if wrapper is None or has_own_way or "password" not in options:
+        return dict(device.options), {}
+    public = {name: value for name, value in device.options.items() if canonical(name) != "password"}
+    return {**public, "ipmitool_path": wrapper}, {"IPMITOOL_PASSWORD": options["password"]}
+
+
+def _run(device: FenceDevice, action: str, watch: Callable[[], None], seconds: float) -> tuple[int, AgentFailed]:
     """Return the exit code, and the error to raise if that is the wrong one."""
-    lines = "".join(f"{name}={value}\n" for name, value in {**device.options, "action": action}.items())
+    options, variables = _hide_password(device)
+    lines = "".join(f"{name}={value}\n" for name, value in {**options, "action": action}.items())
     environment = {name: value for name, value in os.environ.items() if not name.startswith(_PRIVATE_VARIABLES)}
     watch()
     # With a pipe, a background process of the agent would delay its end.
@@ -78,12 +95,12 @@ def _run(device: FenceDevice, action: str, watch: Callable[[], None]) -> tuple[i
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,
-                env=environment,
+                env=environment | variables,
                 start_new_session=True,
             )
         except OSError as error:
             raise AgentFailed(f"the agent cannot be started: {error.strerror}") from None
-        deadline = time.monotonic() + SECONDS_MAX
+        deadline = time.monotonic() + seconds
         unsent: bytes | None = lines.encode()
         try:
             while process.returncode is None:
@@ -92,7 +109,7 @@ def _run(device: FenceDevice, action: str, watch: Callable[[], None]) -> tuple[i
                 except subprocess.TimeoutExpired:
                     unsent = None
                     if time.monotonic() >= deadline:
-                        raise AgentFailed(f"action={action} was killed after {SECONDS_MAX} s") from None
+                        raise AgentFailed(f"action={action} was killed after {seconds:g} s") from None
                     watch()
         finally:
             with suppress(ProcessLookupError, PermissionError):

@@ -12,6 +12,7 @@ from fleet.services.recovery.fence_agent import AgentBroken, AgentFailed
 # An agent gives up after about 20 s, and some BMCs need longer.
 REREADS_MAX: Final = 6
 REREAD_PAUSE_SECONDS: Final = 5.0
+ANSWER_SECONDS: Final = 8.0  # for a device that the level `ceph` can replace
 STILL_ON: Final = "the node still reads as on after action=off"
 
 
@@ -87,6 +88,16 @@ def probe(levels: Sequence[Level], watch: Callable[[], None]) -> tuple[Power | N
         if power is not None:
             return power, level
     return None, ()
+
+
+def why_silent(level: Level, watch: Callable[[], None]) -> str | None:
+    """Find out quickly whether the level is worth a try. `switch_off` waits a minute for a BMC without power."""
+    for device in level:
+        try:
+            fence_agent.read_power(device, watch, ANSWER_SECONDS)
+        except AgentFailed as error:
+            return _about(device, str(error))
+    return None
 
 
 def _about(device: FenceDevice, problem: str) -> str:

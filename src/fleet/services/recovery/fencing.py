@@ -38,7 +38,7 @@ from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move, leftovers_of
-from fleet.services.recovery import moves_in_doubt
+from fleet.services.recovery import ceph_level, moves_in_doubt
 
 FENCED: Final = "its node was fenced"
 MOVE_FENCED: Final = "a node of the move was fenced"
@@ -69,6 +69,8 @@ def detach(ctx: Context, node: NodeView, uuid: str, task: Task) -> bool:
 def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | None:
     instance = instances.get(ctx.database, uuid)
     if instance is None or instance.node_id is None or instance.external or instance.state is InstanceState.DELETED:
+        return None
+    if ceph_level.why_staying(ctx.database, task, instance):
         return None
     queue = operations.unfinished(ctx.database, uuid)
     reservation = migration.reservation(ctx.database, uuid)
@@ -192,7 +194,8 @@ def _end_move(
 
 def _is_fenced(ctx: Context, node_id: int) -> bool:
     (node,) = observed_domains.nodes(ctx.database, [node_id])
-    return node.state == NodeState.MISSING and tasks.running(ctx.database, TaskKind.EVACUATE, node.name) is not None
+    task = tasks.running(ctx.database, TaskKind.EVACUATE, node.name)
+    return node.state == NodeState.MISSING and task is not None and not task.is_blocked_only
 
 
 def stale_memory(instance: InstanceView, abandoned: OperationView) -> tuple[InstanceChange, ...]:

@@ -27,7 +27,7 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import KEEPS_PIN, KEEPS_ROOT, ONLY_DISKS, EvacuationMethod
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.model.task import PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import BLOCKED_ONLY, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.loss import Loss
 from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp
@@ -50,7 +50,7 @@ from fleet.services.tasks import (
     steps,
     waiting_replicas,
 )
-from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
+from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, STAYS, Verdict, as_announced, verdict_on
 from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
@@ -65,11 +65,12 @@ def preview(
     snapshots: Mapping[str, str] | None = None,
     ask_worker: bool = True,
     replaces_devices: bool = True,
+    blocked_only: bool = False,
 ) -> Task:
     """Say what would happen to each instance. Raises Conflict if the node responds.
 
     `snapshots` are the operator's choices, by instance; both are names or uuids. Only an operator's evacuation
-    `replaces_devices`.
+    `replaces_devices`. With `blocked_only`, the node may be on (`ceph_level.py`).
     """
     node = nodes.get(ctx.database, name)
     tasks.require_none_running(ctx.database, TaskKind.EVACUATE, name)
@@ -79,6 +80,8 @@ def preview(
     if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
     details = {"rebuild": rebuild, "restore": restore}
+    if blocked_only:
+        details[BLOCKED_ONLY] = True
     task = Task(kind=TaskKind.EVACUATE, node=name, details=details, params={"replaces_devices": replaces_devices})
     forecast = Forecast(ctx)
     task = replace(task, moves=tuple(steps.new_moves(task, drains.residents(ctx.database, node.node_id))))
@@ -138,8 +141,19 @@ def step(ctx: Context, task: Task) -> None:
             reason += f"; if a snapshot cannot be used, {evacuation_snapshots.way_out(ctx.database, task)}"
         steps.finish(ctx, task, TaskState.FAILED, reason)
     else:
-        lost = steps.listed([move.name for move in task.moves if move.details["action"] == LOST])
-        steps.finish(ctx, task, TaskState.DONE, lost and f"these instances stay lost until the node returns: {lost}")
+        steps.finish(ctx, task, TaskState.DONE, _left_behind(task))
+
+
+def _left_behind(task: Task) -> str:
+    notes = []
+    lost = steps.listed([move.name for move in task.moves if move.details["action"] == LOST])
+    if lost:
+        notes.append(f"these instances stay lost until the node returns: {lost}")
+    staying = steps.listed([move.name for move in task.moves if STAYS in move.details])
+    if staying:
+        notes.append(f"the node is only blocked in Ceph, so these instances stay: {staying}")
+        notes.append(f"once it is off, run `fleet node evacuate {task.node} --fenced`")
+    return "; ".join(notes)
 
 
 def _detach_instances(ctx: Context, task: Task, node: NodeView) -> bool:
@@ -197,7 +211,7 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     failed_on = move.failed_on
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details)
     held = charges.of_instance(ctx.database, move.instance_uuid)
-    if len(held) > 1:
+    if len(held) > 1 and STAYS not in details:
         why = "its unfinished move must end first; if both of its nodes are dead, evacuate both with --rebuild"
         return replace(move, state=MoveState.WAITING, why=why)
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:

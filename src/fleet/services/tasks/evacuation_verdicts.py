@@ -23,10 +23,11 @@ from fleet.placement.moves.receivers import surviving_pools
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import history
 from fleet.services.operations import clean, hardware_moves
-from fleet.services.recovery import fencing, moves_in_doubt
+from fleet.services.recovery import ceph_level, fencing, moves_in_doubt
 
 LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
 NO_ACTION: Final = "none"
+STAYS: Final = "stays"  # in the details of a move: the node is only blocked, which does not suffice for this instance
 NOTHING: Final = "Nothing."
 LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
 REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
@@ -92,6 +93,8 @@ def verdict_on(
     ctx: Context, task: Task, node: NodeView, instance: InstanceView, peers: Mapping[int, NodeAbilities]
 ) -> Verdict:
     """`peers` are all nodes, by id."""
+    if why := ceph_level.why_staying(ctx.database, task, instance):
+        return Verdict(NO_ACTION, "Unknown: its node may be on or off.", why, details={STAYS: True})
     unfinished = operations.unfinished(ctx.database, instance.uuid)
     # A migration that has delivered the guest here has not changed the instance's node yet.
     has_arrived = any(

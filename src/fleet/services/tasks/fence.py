@@ -14,6 +14,14 @@
 | meets all conditions                              | switches level after level, with step 3 before each      |
 | must not lose its power, but reads as off already | switches only the level that reads as off                |
 
+The level `ceph` runs no agent. It goes from step 3 to step 5, and the evacuation blocks the node (docs/adr/0059).
+
+| the node's running guests             | `ceph` follows when the levels before it   |
+|---------------------------------------|--------------------------------------------|
+| are all wholly in Ceph                | have failed, or miss a short time limit    |
+| include one on other shared storage   | have failed                                |
+| include one that keeps the power on   | do not read as off; they are not switched  |
+
 A failed attempt is repeated from step 1. Each is a stored fencing, so a new leader continues the count.
 
 One thread runs all agents, one at a time. So a running fencing that it finds between two of them has been abandoned.
@@ -38,16 +46,19 @@ from fleet.model.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fence_levels
+from fleet.services.recovery import blocker, fence_levels
 from fleet.services.recovery.control_hosts import ControlHosts
 from fleet.services.recovery.fence_levels import Reading
 from fleet.services.tasks import fence_findings
+from fleet.storage.blocklist import Blocklist
 from fleet.telemetry import get_logger, logged_errors
 
 TURN_SECONDS: Final = 1.0
 INTERRUPTED: Final = "the reconciler stopped, or lost its lease or its database; the node may be on or off"
 NOT_DUE: Final = "the node has returned or was evacuated, or the settings have changed"
 ON_AGAIN: Final = "the node reads as on again after its fencing"
+ONLY_CEPH: Final = "the node's only fence level is `ceph`, which cuts no power; switch it off yourself"
+KEEPS_POWER: Final = "the power was not cut, because a guest outside Ceph could not restart elsewhere"
 
 _log = get_logger(__name__)
 
@@ -64,6 +75,7 @@ class Fencer:
     ctx: Context
     devices: Mapping[str, FenceDevice]
     steady_seconds: Callable[[LeaderLease], float]
+    blocklist: Blocklist | None = None
     stop: threading.Event = field(default_factory=threading.Event)
     _answered_at: dict[str, float] = field(default_factory=dict, init=False)  # by the name of a missing node
     _probed_at: dict[str, float] = field(default_factory=dict, init=False)
@@ -91,6 +103,8 @@ class Fencer:
                 ended = _cancelled(fencing, fencings.NOT_PICKED_UP)
             elif fencing.action is FenceAction.CHECK:
                 ended = self._check(lease, fencing)
+            elif not self.devices[fencing.node].levels:
+                ended = _cancelled(fencing, ONLY_CEPH)
             else:
                 ended = self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX)
             leases.fenced(self.ctx.database, lease, fencings.finish, ended)
@@ -111,9 +125,13 @@ class Fencer:
         """Return whether an agent may have run."""
         if self._refuses(lease, outage, cluster, NodeFindings(), is_off=True):  # not even if it were off
             return False
-        levels = self.devices[outage.name].levels
+        device = self.devices[outage.name]
+        levels = device.levels
+        if not levels and not outage.is_proven_off:
+            return self._block(lease, outage)
         if self._objection(lease, outage, is_off=outage.is_proven_off) is None:
-            self._fence(lease, outage, levels, is_off=outage.is_proven_off)
+            answering, skipped = self._answering_levels(lease, outage)
+            self._fence(lease, outage, answering, is_off=outage.is_proven_off, skipped=skipped)
             return True
         if outage.is_proven_off or self._seconds_since_probe(outage) < self.ctx.configuration().pace.probe_seconds:
             return False
@@ -123,30 +141,65 @@ class Fencer:
         power, level = fence_levels.probe(levels, partial(self._require_lease, lease))
         if power is Power.OFF:
             self._fence(lease, outage, [level], is_off=True)
+        elif device.ends_with_ceph and not self._block_suffices(outage):
+            self._block(lease, outage, skipped=[KEEPS_POWER])
         return True
+
+    def _block(self, lease: LeaderLease, outage: Outage, skipped: Sequence[str] = ()) -> bool:
+        """Go straight to the level `ceph`, if its conditions hold."""
+        if self._objection(lease, outage, is_off=False, blocked_only=True):
+            return False
+        self._fence(lease, outage, (), is_off=False, skipped=skipped)
+        return True
+
+    def _block_suffices(self, outage: Outage) -> bool:
+        return fence_findings.block_suffices(self.ctx, nodes.get(self.ctx.database, outage.name))
+
+    def _answering_levels(self, lease: LeaderLease, outage: Outage) -> tuple[Sequence[Level], list[str]]:
+        """Skip the first levels while they are silent, if `ceph` can replace them. Return the rest, and the reasons."""
+        device = self.devices[outage.name]
+        skipped = []
+        if device.ends_with_ceph and not outage.is_proven_off and self._block_suffices(outage):
+            for level in device.levels:
+                problem = fence_levels.why_silent(level, partial(self._require_lease, lease))
+                if problem is None:
+                    break
+                skipped.append(problem)
+        return device.levels[len(skipped) :], skipped
 
     def _seconds_since_probe(self, outage: Outage) -> float:
         return self.ctx.elapsed() - self._probed_at.get(outage.name, float("-inf"))
 
-    def _fence(self, lease: LeaderLease, outage: Outage, levels: Sequence[Level], *, is_off: bool) -> None:
+    def _fence(
+        self, lease: LeaderLease, outage: Outage, levels: Sequence[Level], *, is_off: bool, skipped: Sequence[str] = ()
+    ) -> None:
+        """Without `levels`, only `ceph` is left. `skipped` says why."""
         ctx = self.ctx
         name = outage.name
-        action = FenceAction.CHECK if outage.is_proven_off else FenceAction.OFF
+        action = FenceAction.OFF if levels else FenceAction.BLOCK
+        if outage.is_proven_off:
+            action = FenceAction.CHECK
         fencing = Fencing(id=ctx.new_uuid(), node=name, action=action, state=FencingState.RUNNING)
         fencing = leases.fenced(ctx.database, lease, fencings.insert, fencing, outage.sample_at)
         ctx.fault("reconciler_after_fencing_recorded")
         find_objection = partial(self._objection, lease, outage, fencing.id, is_off=is_off)
-        objection = find_objection()
+        objection = find_objection(blocked_only=action is FenceAction.BLOCK)
         if objection:
             ended = _cancelled(fencing, objection)
         elif action is FenceAction.CHECK:
             ended = self._confirm(lease, fencing, find_objection)
+        elif action is FenceAction.BLOCK:
+            ended = replace(fencing, state=FencingState.DONE, reason="; ".join(skipped))
         else:
             ended = self._switch_off(lease, fencing, levels, find_objection)
+            if ended.power is not Power.OFF and self.devices[name].ends_with_ceph:
+                ended = _continued_with_ceph(ended, find_objection(is_off=False, blocked_only=True))
         if ended.state is FencingState.DONE:
             ctx.fault("reconciler_after_power_off")
             try:
-                evacuation = replace(fence_findings.plan_evacuation(ctx, nodes.get(ctx.database, name)), id=fencing.id)
+                node = nodes.get(ctx.database, name)
+                planned = fence_findings.plan_evacuation(ctx, node, blocked_only=ended.action is FenceAction.BLOCK)
+                evacuation = replace(planned, id=fencing.id)
                 leases.fenced(ctx.database, lease, fencings.finish_with_evacuation, ended, evacuation)
                 return
             except (Conflict, NoSuch) as error:
@@ -154,13 +207,15 @@ class Fencer:
                     ended = replace(ended, state=FencingState.FAILED, reason=f"no evacuation began: {error.detail}")
         leases.fenced(ctx.database, lease, fencings.finish, ended)
 
-    def _objection(self, lease: LeaderLease, seen: Outage, own_fencing_id: str = "", *, is_off: bool) -> str | None:
+    def _objection(
+        self, lease: LeaderLease, seen: Outage, own_fencing_id: str = "", *, is_off: bool, blocked_only: bool = False
+    ) -> str | None:
         """Check all conditions. The ledger is read after the slow ones, so that its facts are fresh."""
         ctx = self.ctx
         name = seen.name
         needed_server = None if is_off else ControlHosts(ctx).why_needed(self.devices[name].runs)
         try:
-            findings = fence_findings.find(ctx, nodes.get(ctx.database, name), is_off=is_off)
+            findings = fence_findings.find(ctx, nodes.get(ctx.database, name), is_off=is_off, blocked_only=blocked_only)
         except (Conflict, NoSuch):
             return NOT_DUE
         findings = replace(findings, needed_server=needed_server)
@@ -223,7 +278,12 @@ class Fencer:
         return self._ended(fencing, Reading(power, "; ".join(problems)))
 
     def _check(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
-        reading = fence_levels.check(self.devices[fencing.node].levels, partial(self._require_lease, lease))
+        device = self.devices[fencing.node]
+        reading = fence_levels.check(device.levels, partial(self._require_lease, lease))
+        unblockable = blocker.why_unblockable(self.ctx, self.blocklist, fencing.node) if device.ends_with_ceph else None
+        if unblockable:
+            problems = filter(None, (reading.problem, f"level `ceph`: {unblockable}"))
+            reading = Reading(reading.power, "; ".join(problems))
         if reading.problem and reading.power is Power.OFF:  # a failure with `off` stands for a sign of life
             reading = Reading(None, reading.problem)
         return self._ended(fencing, reading)
@@ -262,6 +322,12 @@ class Fencer:
             raise LeaseLost(lease.name)
         with self.ctx.database.read() as conn:
             leases.check(conn, lease)
+
+
+def _continued_with_ceph(failed: Fencing, objection: str | None) -> Fencing:
+    if objection:
+        return replace(failed, reason=f"{failed.reason}; the level `ceph` was not tried: {objection}")
+    return replace(failed, action=FenceAction.BLOCK, state=FencingState.DONE)
 
 
 def _cancelled(fencing: Fencing, reason: str) -> Fencing:

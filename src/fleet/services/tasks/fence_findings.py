@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from fleet.ledger.checks import observed_domains
+from fleet.ledger.nodes import drains
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.instances import InstanceView
@@ -16,12 +17,12 @@ from fleet.model.task import Move, MoveState, Task
 from fleet.placement.moves.replicas import HELD_BY_SIBLINGS
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import blocker, fencing
+from fleet.services.recovery import blocker, ceph_level, fencing
 from fleet.services.recovery.domain_comparison import DifferenceKind
 from fleet.services.tasks import evacuate, steps, waiting_replicas
 
 
-def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
+def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = False) -> NodeFindings:
     """The worker is asked last, so that its silence is fresh. Raises Conflict if the node has sent a sample."""
     differences: dict[str, str] = {}
     for compared in observed_domains.nodes(ctx.database, [node.node_id]):
@@ -30,11 +31,16 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
     unblockable = blocker.unblockable_pools(ctx).get(node.name, ())
     runs_guest = False
     replicas = []
-    evacuation = plan_evacuation(ctx, node)
+    unharmed = []
+    covered_pools = ceph_level.covered_pools(ctx.database, node.name)
+    evacuation = plan_evacuation(ctx, node, blocked_only=blocked_only)
     moves = evacuation.moves
     for move in moves:
         instance = instances.get(ctx.database, move.instance_uuid)
         if instance is not None and _may_run(ctx, instance):
+            if blocked_only and ceph_level.is_unharmed(instance, covered_pools):
+                unharmed.append(f"{move.name} ({move.why})")
+                continue
             waits = waiting_replicas.includes(evacuation, move)
             if waits:
                 replicas.append(f"{move.name} ({HELD_BY_SIBLINGS})")
@@ -45,7 +51,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
             elif any(disk.pool in unblockable for disk in instance.disks):
                 stuck.append(f"{move.name} ({blocker.NO_KEY})")
     if not runs_guest:  # a fencing would recover nothing
-        stuck += replicas
+        stuck += replicas + unharmed
     findings = NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest, has_instances=bool(moves))
     if not moves or (not is_off and (stuck or not runs_guest)):
         return findings
@@ -55,10 +61,20 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
         return replace(findings, queue_failed=True)
 
 
-def plan_evacuation(ctx: Context, node: NodeView) -> Task:
+def block_suffices(ctx: Context, node: NodeView) -> bool:
+    """Whether the level `ceph` covers all guests that may run on the node."""
+    pools = ceph_level.covered_pools(ctx.database, node.name)
+    for resident in drains.residents(ctx.database, node.node_id):
+        instance = instances.get(ctx.database, resident.uuid)
+        if instance is not None and not ceph_level.is_covered(instance, pools) and _may_run(ctx, instance):
+            return False
+    return True
+
+
+def plan_evacuation(ctx: Context, node: NodeView, *, blocked_only: bool = False) -> Task:
     """The callers ask the worker themselves, and each question to a frozen one takes seconds."""
     ctx.views.refresh()
-    return evacuate.preview(ctx, node.name, ask_worker=False, replaces_devices=False)
+    return evacuate.preview(ctx, node.name, ask_worker=False, replaces_devices=False, blocked_only=blocked_only)
 
 
 def unmanaged_guests(foreign_vcpus: int | None, failed: Collection[str], differences: Mapping[str, str]) -> list[str]:

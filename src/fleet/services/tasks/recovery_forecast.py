@@ -20,7 +20,7 @@ from fleet.placement.moves.replicas import would_wait
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestCache
-from fleet.services.recovery import blocker
+from fleet.services.recovery import blocker, ceph_level
 from fleet.services.recovery.control_hosts import ControlHosts
 from fleet.services.tasks import fence_findings, steps
 from fleet.telemetry import get_logger, logged_errors
@@ -86,6 +86,8 @@ class Forecaster:
             stuck += [f"{instance} (it is external)" for instance in external.get(node.name, ())]
             running = [guest for guest in margins.guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
             bound = _bound_guests(margins.guests_by_node, running, unblockable.get(node.name, ()))
+            if not bound and not self._devices[node.name].levels:
+                bound = _outside_ceph(running, ceph_level.covered_pools(ctx.database, node.name))
             stranded = [] if bound else _without_destination(margins, node.name, running)
             replicas = [guest for guest in stranded if would_wait(margins.destinations(), guest, not_running)]
             if replicas:
@@ -119,6 +121,15 @@ def _without_destination(margins: Margins, node: str, running: Sequence[Guest]) 
         return []
     placed = plan_restarts(margins.destinations(), [node], without=moving)
     return [guest for guest in running if guest.uuid not in placed and guest.uuid not in moving]
+
+
+def _outside_ceph(guests: Collection[Guest], pools: Collection[str]) -> list[str]:
+    """Name the guests that only a power cut lets move."""
+    return sorted(
+        f"{guest.name} ({ceph_level.OUTSIDE_CEPH})"
+        for guest in guests
+        if any(disk.pool not in pools for disk in guest.needs.disks)
+    )
 
 
 def _why_bound(guests_by_node: GuestsByNode, guest: Guest, unblockable_pools: Collection[str]) -> str | None:

@@ -38,6 +38,7 @@ from fleet.time_limit import TimeLimit
 FOLDER: Final = "pools"  # in BLOBS_PATH
 NOTE_SECONDS: Final = 120.0
 OWN_READ_SECONDS: Final = 15.0  # without a note, a successful read counts this long
+UNBLOCKED_SECONDS: Final = 45.0  # a successful probe of sf-resources spares the question for this long
 FULL: Final = "is full"
 
 
@@ -81,6 +82,12 @@ class RbdPool(Pool):
             raise StorageOffline(state["offline"])
         if state and state["is_full"]:
             raise self.offline(FULL)
+
+    def is_blocked(self) -> bool:
+        state = replace(self._state, valid_seconds=UNBLOCKED_SECONDS).read()
+        if state and not state["offline"]:
+            return False
+        return self._probe.is_blocked()
 
     def offline(self, cause: str) -> StorageOffline:
         return StorageOffline(f"pool {self.name} at rbd:{self._images.ceph_pool} {cause}")

@@ -62,6 +62,14 @@ class Probe:
         if self._home.read():
             self._checked_identity(read_pool_map(self._ceph, self._images.ceph_pool))
 
+    def is_blocked(self) -> bool:
+        """Any thread may call this, and it raises nothing. The client is new, so only its address can be blocked."""
+        try:
+            self._images.names(anew=True)
+        except OSError as error:
+            return error.errno == errno.ESHUTDOWN
+        return False
+
     def _survey(self) -> None:
         pool_map = read_pool_map(self._ceph, self._images.ceph_pool)
         identity = self._checked_identity(pool_map)

@@ -57,7 +57,16 @@ const failures = (failed = {}) =>
       .join(", "),
   );
 
+function fencingRequested({ action, automatic }) {
+  if (action === "check") return "A test of the fence agent was requested";
+  const subject = action === "block" ? "A block of the node in Ceph" : "A power cut of the node";
+  return `${subject} was requested${automatic ? ", because it is missing" : ""}`;
+}
+
 function fencingEnded({ action, state, power, reason }) {
+  if (action === "block" && state === "done") {
+    return `The node is being blocked in Ceph, and may still be on${reasonOf(reason)}`;
+  }
   const subject = action === "check" ? "The test of the fence agent" : "The fencing";
   return `${subject} ${ended(state)}${phrase(", and the power is ")(power)}${because(reason)}`;
 }
@@ -100,10 +109,7 @@ export const NODES = {
   "node pressure ended": ({ cause }) => `The node's guests are no longer short of ${PRESSURES[cause] ?? "a resource"}`,
 
   "automatic fencing refused": ({ detail }) => `fleet will not fence the node by itself${because(detail)}`,
-  "fencing requested": ({ action, automatic }) =>
-    action === "check"
-      ? "A test of the fence agent was requested"
-      : `A power cut of the node was requested${automatic ? ", because it is missing" : ""}`,
+  "fencing requested": fencingRequested,
   "fencing ended": fencingEnded,
   "node block changed": ({ state, reason }) => `${BLOCKS[state] ?? "The node's block has changed"}${reasonOf(reason)}`,
 

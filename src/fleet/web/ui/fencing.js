@@ -7,9 +7,11 @@ import { live } from "../lib/live.js";
 import { workBadge } from "./operation.js";
 import { link, notice, table, when } from "./widgets.js";
 
+const ACTIONS = { off: "Power off", check: "Test", block: "Block in Ceph" };
+
 export const fencingTable = (fencings) =>
   table(fencings, (fencing) => fencing.id, {
-    Action: ({ action, by }) => [el("b", action === "off" ? "Power off" : "Test"), el("small", by ?? "automatic")],
+    Action: ({ action, by }) => [el("b", ACTIONS[action] ?? action), el("small", by ?? "automatic")],
     State: ({ state, reason }) => [workBadge(state), reason && el("small.bad", reason)],
     Power: ({ power }) => power ?? "–",
     Evacuation: fencings.some((fencing) => fencing.task_id) && (({ task_id: id }) => id && link("Show", `tasks/${id}`)),
@@ -17,6 +19,7 @@ export const fencingTable = (fencings) =>
   });
 
 function progress({ node, state, reason, power }) {
+  if (state === "done" && !power) return notice("good", `fleet can reach Ceph's blocklist for ${node}.`);
   if (state === "done") return notice("good", `The agent reads ${node} as ${power}.`);
   if (reason) return notice("bad", sentence(reason));
   const note = state === "requested" ? "Waiting for the reconciler." : "The agent is running.";

@@ -146,9 +146,15 @@ def run_faults(context: Context, nodes: Sequence[str], *, canaries: Sequence[str
         if first != node:
             faults.append(f"{node}: sf_node_name is {_shown(name)}, which is also the name of {first}")
     try:
-        parse_devices(fence_document(variables["hostvars"], variables["groups"], variables["sf_addresses"]), "")
+        devices = parse_devices(
+            fence_document(variables["hostvars"], variables["groups"], variables["sf_addresses"]), ""
+        )
     except ConfigError as error:
         faults += [f"sf_fence of {problem.key.removeprefix('nodes.')}: {problem.reason}" for problem in error.problems]
+    else:
+        for name, host in host_of_name.items():
+            if name in devices and devices[name].ends_with_ceph and not any_rbd_pool(variables["hostvars"], [host]):
+                faults.append(f"sf_fence of {name}: the level `ceph` needs an RBD pool in sf_node_storage_pools")
     return faults
 
 

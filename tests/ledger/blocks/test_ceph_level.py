@@ -1,0 +1,214 @@
+"""Automatic recovery with the fence level `ceph`."""
+
+import json
+from dataclasses import asdict, replace
+
+import pytest
+
+from fleet.config.fence_file import read_fence_file
+from fleet.ledger.checks import rollback
+from fleet.ledger.nodes import fencings, outages
+from fleet.ledger.records import cluster_config, events
+from fleet.model.fencing import FenceAction
+from fleet.model.storage_pools import PoolSample
+from fleet.services.operations.delete import delete_instance
+from fleet.services.recovery import blocker, ceph_level, fence_levels
+from fleet.services.recovery.fencing import restore_returned
+from fleet.services.tasks import evacuate, fence, steps
+from fleet.services.tasks.recovery_forecast import Forecaster
+from tests.support.block_setup import ADDRESSES, ADMIN, BlockSite
+from tests.support.fence_agents import StandInAgent
+
+CEPH = {"agent": "ceph"}
+ON_NFS = {"pool": "nfs"}
+MIXED = {"pool": "vms", "data_disks": [{"name": "data", "size_gb": 1, "pool": "nfs"}]}
+
+
+class Site(BlockSite):
+    """The node a has a BMC, and then `ceph`."""
+
+    def __init__(self, db, folder):
+        nfs = PoolSample(storage="filer", total_gb=99, free_gb=99, foreign_gb=0)
+        super().__init__(db, folder, other_pools={"nfs": asdict(nfs)})
+        self.ctx = replace(self.ctx, settings=replace(self.ctx.settings, ceph_blocklist_key_file="/key"))
+        cluster_config.store(db, "AUTO_EVACUATE", "true")
+        self.ctx.configuration.forget()
+        self.bmc = StandInAgent(folder)
+        self.use({"agent": str(self.bmc.program), "options": {"plug": "a"}, "fallbacks": [[CEPH]]})
+
+    def use(self, entry):
+        self.bmc.file.write_text(json.dumps({"nodes": {"a": entry}}))
+        self.devices = read_fence_file(self.bmc.file)
+        self.fencer = fence.Fencer(
+            ctx=self.ctx, devices=self.devices, blocklist=self.ceph, steady_seconds=lambda _: 900
+        )
+
+    def lose_node(self):
+        self.freeze("a")
+        self.fencer.fence_missing(self.lease)
+        return next(iter(fencings.listing(self.db, 1)), None)
+
+    def recover(self, fencing):
+        task = self.step(steps.get(self.ctx, fencing.task_id))
+        self.reconcile()
+        self.step(task)
+        self.work()
+        assert self.instance().state == "running"
+        assert self.instance().node != "a"
+        return self.step(task)
+
+    def request(self, action):
+        fencing = fence.request(self.ctx, "a", action, ADMIN.by)
+        self.fencer.serve_requests(self.lease)
+        return fencings.get(self.db, fencing.id)
+
+    def refusals(self):
+        found = events.listing(self.db, "node", "a")
+        return " ".join(event.payload["detail"] for event in found if event.message == outages.REFUSED)
+
+
+@pytest.fixture
+def site(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(fence_levels, "REREAD_PAUSE_SECONDS", 0)
+    return Site(db, tmp_path)
+
+
+def test_guest_moves_only_once_the_node_is_blocked(site):
+    site.use(CEPH)
+
+    fencing = site.lose_node()
+
+    assert (fencing.action, fencing.state, fencing.power) == ("block", "done", None)
+    assert outages.read(site.db).attempts == 1
+    assert len(rollback.blockers(site.db, "r0025")) == 2
+    [move] = site.step(steps.get(site.ctx, fencing.task_id)).moves
+    assert move.state == "waiting"
+    assert site.recover(fencing).state == "done"
+    assert site.ceph.addresses() == ADDRESSES["a"]
+
+
+def test_bmc_that_answers_cuts_the_power(site):
+    fencing = site.lose_node()
+
+    assert (fencing.action, fencing.power) == ("off", "off")
+    assert not site.recover(fencing).is_blocked_only
+
+
+def test_silent_bmc_costs_one_short_read(site, monkeypatch):
+    monkeypatch.setattr(fence_levels, "ANSWER_SECONDS", 1)
+    site.bmc.on("status", "sleep 600")
+
+    fencing = site.lose_node()
+
+    assert (fencing.action, fencing.reason) == ("block", "action=status was killed after 1 s")
+    assert site.bmc.calls == ["status a"]
+    assert site.recover(fencing).is_blocked_only
+
+
+def test_node_that_returns_while_its_bmc_is_asked_is_not_blocked(site, monkeypatch):
+    def returns(_level, _watch):
+        site.thaw("a")
+        return "silent"
+
+    monkeypatch.setattr(fence_levels, "why_silent", returns)
+
+    fencing = site.lose_node()
+
+    assert (fencing.state, fencing.task_id) == ("cancelled", None)
+
+
+def test_guest_on_other_shared_storage_moves_only_after_the_operators_word(site):
+    other = site.add_guest(**ON_NFS)
+    site.bmc.on("off", "exit 1")
+    site.bmc.on("status", "exit 1")
+
+    fencing = site.lose_node()
+    task = site.recover(fencing)
+
+    assert (site.bmc.calls[0], fencing.action) == ("off a", "block")
+    assert "these instances stay: other" in task.reason
+    assert site.where(other) == ("running", "a")
+    task = site.step(evacuate.start(site.ctx, evacuate.preview(site.ctx, "a"), ADMIN))
+    site.reconcile()
+    site.step(task)
+    site.work(other)
+    assert site.where(other) in {("running", "b"), ("running", "c")}
+
+
+def test_local_guest_keeps_the_power_and_outlasts_the_block(site):
+    other = site.add_guest()
+
+    site.recover(site.lose_node())
+    site.thaw("a")
+    site.reconcile()
+
+    assert site.bmc.calls == ["status a"]
+    assert site.ceph.addresses() == []
+    assert site.where(other) == ("running", "a")
+    assert [domain.uuid for domain in site.drivers["a"].domains() if domain.state == "running"] == [other]
+
+
+@pytest.mark.parametrize("pool", ["vms", "nfs"])
+def test_block_completes_no_delete(site, pool):
+    site.use(CEPH)
+    other = site.add_guest(pool=pool)
+    fencing = site.lose_node()
+
+    delete_instance(site.ctx, other, None)
+    site.recover(fencing)
+
+    assert site.where(other) == ("deleting", "a")
+
+
+def test_guest_that_the_block_would_end_for_good_prevents_it(site):
+    site.add_guest(**MIXED)
+    site.bmc.on("off", "exit 1")
+
+    fencing = site.lose_node()
+
+    assert (fencing.action, fencing.state, fencing.task_id) == ("off", "failed", None)
+    assert f"other ({ceph_level.OUTSIDE_CEPH})" in fencing.reason
+
+
+def test_node_without_an_address_to_block_is_not_evacuated(site):
+    site.use(CEPH)
+    site.sample("a", client_addresses=["127.0.0.1"])
+
+    assert blocker.NO_ADDRESS in site.request(FenceAction.CHECK).reason
+    assert site.lose_node().action == "check"
+    assert ceph_level.OUTSIDE_CEPH in site.refusals()
+
+
+def test_guest_of_a_node_that_returns_before_the_block_keeps_running(site):
+    site.use(CEPH)
+    task = site.step(steps.get(site.ctx, site.lose_node().task_id))
+
+    site.thaw("a")
+    site.step(task)
+    site.reconcile()
+
+    assert (site.block().state, site.runs_on()) == ("none", {"a"})
+    restore_returned(site.ctx)
+    assert site.where(site.uuid) == ("running", "a")
+
+
+def test_operator_can_test_the_level_but_gets_no_power_cut_from_it(site):
+    site.bmc.on("off", "exit 2")
+    assert site.request(FenceAction.OFF).state == "failed"
+    site.use(CEPH)
+    assert site.request(FenceAction.OFF).reason == fence.ONLY_CEPH
+    assert site.request(FenceAction.CHECK).state == "done"
+    site.ceph.cluster = "another"
+    assert blocker.OTHER_CLUSTER in site.request(FenceAction.CHECK).reason
+    assert site.block().state == "none"
+
+
+def test_forecast_names_the_guests_that_need_a_power_cut(site):
+    with_bmc = Forecaster(site.ctx, site.devices)
+    site.use(CEPH)
+    assert "a" not in Forecaster(site.ctx, site.devices).find()
+
+    site.add_guest(**ON_NFS)
+
+    assert "a" not in with_bmc.find()
+    assert f"other ({ceph_level.OUTSIDE_CEPH})" in Forecaster(site.ctx, site.devices).find()["a"].detail
