@@ -13,7 +13,7 @@ from tests.support.bmc import BMC, FENCE, PASSWORD
 
 pytestmark = pytest.mark.timeout(3000)
 
-# As in docs/reference/limits/recovery.md.
+# An operator's own wrapper, which replaces that of the role.
 PASSWORD_FROM_FILE = f"""
 printf '#!/bin/sh\\nexec ipmitool "$@" -f /etc/sf/bmc-password\\n' | install /dev/stdin /usr/local/bin/ipmitool-fleet
 echo {PASSWORD} | install -m 640 -g sf-fence /dev/stdin /etc/sf/bmc-password

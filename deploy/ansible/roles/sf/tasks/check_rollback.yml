@@ -61,3 +61,17 @@
   failed_when: sf_plug_lists.rc == 0
   changed_when: false
   check_mode: false
+
+# compat(0.3.0): it would run Ceph's own program as a fence agent.
+- name: Require that the level `ceph` is removed from /etc/sf/fence.json on each control host
+  vars:
+    sf_formats: "{{ sf_revisions.results | map(attribute='files') | map('sf_ledger_format') }}"
+  ansible.builtin.command:
+    argv: [grep, -qs, '"agent": "ceph"', /etc/sf/fence.json]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.control | intersect(ansible_play_hosts) }}"
+  when: sf_formats[1] != '' and sf_formats[1] < 'r0026'
+  register: sf_ceph_levels
+  failed_when: sf_ceph_levels.rc == 0
+  changed_when: false
+  check_mode: false
