@@ -287,6 +287,18 @@ def test_bad_fence_entry_stops_rollout_and_shows_no_password(tmp_path: Path, som
     assert ("s3cret" in printed, touched.exists()) == (False, False)
 
 
+def test_level_ceph_needs_an_rbd_pool(tmp_path: Path, some_wheel: Path) -> None:
+    fence = {"sf_fence": {"agent": "ceph"}}
+    cases = [fence, fence | {"sf_node_storage_pools": "vms=rbd:vms@ceph"}]
+    hosts = inventory(tmp_path, cases, ansible_connection="enter", ansible_enter="false --")
+
+    done = playbook(PLAYBOOKS / "site.yml", hosts, "-e", f"sf_fleet_wheel={some_wheel}")
+
+    printed = " ".join(done.output.split())
+    assert "sf_fence of host-0: the level `ceph` needs an RBD pool" in printed
+    assert "sf_fence of host-1" not in printed
+
+
 @pytest.fixture(scope="module")
 def refusal(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The output of a roll-out with bad values from a vault, from the inventory and from the command line."""

@@ -14,10 +14,11 @@ from fleet.model.storage_pools import PoolSample
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery import blocker, ceph_level, fence_levels
 from fleet.services.recovery.fencing import restore_returned
-from fleet.services.tasks import evacuate, fence, steps
+from fleet.services.tasks import evacuate, fence, runner, steps
 from fleet.services.tasks.recovery_forecast import Forecaster
 from tests.support.block_setup import ADDRESSES, ADMIN, BlockSite
 from tests.support.fence_agents import StandInAgent
+from tests.support.fleet_setup import execute
 
 CEPH = {"agent": "ceph"}
 ON_NFS = {"pool": "nfs"}
@@ -85,6 +86,17 @@ def test_guest_moves_only_once_the_node_is_blocked(site):
     assert move.state == "waiting"
     assert site.recover(fencing).state == "done"
     assert site.ceph.addresses() == ADDRESSES["a"]
+
+
+def test_evacuation_outlasts_its_deadline_while_ceph_is_down(site):
+    site.use(CEPH)
+    fencing = site.lose_node()
+    runner.advance(site.ctx, site.lease, fencing.task_id)
+    execute(site.db, "UPDATE tasks SET deadline_at = created_at")
+
+    runner.advance(site.ctx, site.lease, fencing.task_id)
+
+    assert site.recover(fencing).state == "done"
 
 
 def test_bmc_that_answers_cuts_the_power(site):

@@ -10,13 +10,15 @@ One that stays is not even `lost`: its delete would then free disks, addresses a
 """
 
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import blocks
+from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.task import Task
+from fleet.model.task import DEADLINE_SECONDS, Task
 
 OUTSIDE_CEPH: Final = "Ceph's blocklist does not cover all its disks"
 
@@ -41,6 +43,16 @@ def why_staying(db: Database, evacuation: Task, instance: InstanceView) -> str |
     if instance.state is InstanceState.DELETING:
         return "its delete waits until the node returns, or is known to be off"
     return None if is_covered(instance, covered_pools(db, evacuation.node)) else OUTSIDE_CEPH
+
+
+def await_block(db: Database, overdue: Task) -> Task:
+    """Renew the deadline while the block is pending. It would else end guests that no evacuation restarts."""
+    block = blocks.get(db, overdue.node)
+    if block is None or not block.is_pending:
+        return overdue
+    renewed = replace(overdue, deadline_at=overdue.read_at + DEADLINE_SECONDS * 1_000_000)
+    db.unit(lambda conn: tasks.save_deadline(conn, renewed))
+    return renewed
 
 
 def _has_known_disks(instance: InstanceView) -> bool:

@@ -15,6 +15,7 @@ from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
+from fleet.services.recovery import ceph_level
 from fleet.services.tasks import (
     drain,
     evacuate,
@@ -111,6 +112,8 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             task = drain.allow_for_shutdowns(ctx, task)
         if task.overdue and task.kind is TaskKind.EVACUATE:
             task = waiting_replicas.renew_deadline(ctx, task)
+        if task.overdue and task.is_blocked_only:
+            task = ceph_level.await_block(ctx.database, task)
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)
