@@ -145,3 +145,22 @@
 
 - name: Record when the certificates expire
   ansible.builtin.import_playbook: _expiries.yml
+
+# rollout.yml leaves the address alone, because it issues no certificate that could name a new one.
+- name: Set up the floating address of the API
+  hosts: "{{ '!all' if sf_rolling is defined else 'control:hypervisors:network_nodes:database_nodes:mariadb:redis' }}"
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  roles: [sf_defaults]
+  tasks:
+    - name: Take the address from a host that must no longer have it
+      ansible.builtin.include_role:
+        name: sf_keepalived
+        tasks_from: remove
+      when: not sf_has_api_address and sf_manage_services | bool and 'keepalived' in sf_found.stdout_lines
+
+    - name: Run keepalived
+      ansible.builtin.include_role:
+        name: sf_keepalived
+      when: sf_has_api_address

@@ -22,6 +22,8 @@
     sf_faults: "{{ sf_of_host + (sf_of_run if inventory_hostname == ansible_play_hosts[0] else []) }}"
     sf_of_host: >-
       {{ query('ansible.builtin.varnames', '^sf_') | sf_host_faults
+      + (hostvars[inventory_hostname] | sf_api_address_faults(hostvars[groups.control[0]], sf_addresses, sf_api_host)
+      if 'control' in group_names else [])
       + (sf_ceph_inputs | sf_ceph_faults if sf_has_ceph else []) }}
     sf_of_run: >-
       {{ query('ansible.builtin.inventory_hostnames', 'hypervisors:network_nodes:database_nodes') | sf_run_faults(

@@ -23,6 +23,7 @@
     grep -qs /etc/sf/secrets /etc/systemd/system/sf-*.service.d/10-paths.conf && echo secret-files
     grep -qs -e DATABASE_URL -e REDIS_URL -e AUTH_SECRET -e METRICS_TOKEN /etc/sf/config && echo secret-in-config
     test -e /usr/share/nodejs/xterm/lib/xterm.js && echo xterm
+    test -e /etc/systemd/system/keepalived-fleet.service && echo keepalived
     python3 -c 'import ensurepip, venv' && echo venv
   register: sf_found
   changed_when: false
@@ -36,3 +37,9 @@
     fail_msg: "{{ sf_faults | join('\n') }}"
   vars:
     sf_faults: "{{ sf_found.stdout_lines | sf_preflight_faults(new_ca=sf_tls_new_ca | default(false) | bool) }}"
+
+- name: Check the floating address
+  ansible.builtin.import_role:
+    name: sf_keepalived
+    tasks_from: preflight
+  when: sf_has_api_address

@@ -157,6 +157,7 @@ sf_switches:
   - {key: RESTORE_CONFIRMED, kind: flag}
   - {key: RESTORE_REBUILD, kind: flag}
   - {key: API_TLS, kind: flag}
+  - {key: API_ROUTER_ID, kind: whole, minimum: 1, maximum: 255}
   - {key: NODE_TOKENS, kind: flag}
   - {key: FENCE_CONTROL_HOSTS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}

@@ -86,6 +86,11 @@ sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_f
 # What the agents need on the control hosts.
 sf_fence_packages: [fence-agents, ipmitool, snmp]
 
+# A free IP address that keepalived keeps on a control host whose API is ready, see docs/operator/network.md.
+sf_api_address: ""
+# Its VRRP id, from 1 to 255. No other VRRP instance on that network may have it.
+sf_api_router_id: 130
+
 # All control hosts: nodes call them, and they copy images from each other.
 sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else sf_own_api_url if sf_fence_file else '' }}"
 sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | bool or sf_api_tls | bool else '' }}"

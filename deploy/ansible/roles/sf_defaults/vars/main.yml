@@ -27,9 +27,9 @@ sf_api_urls: >-
 sf_own_api_host: >-
   {{ sf_address if sf_api_tls_cert_file else '127.0.0.1' if sf_api_host in ['', '0.0.0.0']
   else '::1' if sf_api_host == '::' else sf_api_host }}
-sf_own_api_url: >-
-  {{ 'https' if sf_api_tls_cert_file else 'http' }}://{{ sf_own_api_host | sf_url_host }}:{{
-  sf_api_port | default(13000) | int }}
+sf_api_scheme: "{{ 'https' if sf_api_tls_cert_file else 'http' }}"
+sf_own_api_url: "{{ sf_api_scheme }}://{{ sf_own_api_host | sf_url_host }}:{{ sf_api_port | default(13000) | int }}"
+sf_has_api_address: "{{ 'control' in group_names and sf_api_address != '' and sf_manage_services | bool }}"
 
 sf_has_fencing: "{{ hostvars | sf_any_fenced }}"
 

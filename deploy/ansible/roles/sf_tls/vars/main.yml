@@ -4,7 +4,10 @@ sf_tls_target: "{{ sf_tls_for | default({'authority': 'ca', 'folder': '/etc/sf/t
 sf_tls_authority: "{{ sf_secrets_dir | expanduser | realpath }}/{{ sf_tls_target.authority }}"
 sf_tls_ca: >-
   {{ lookup('ansible.builtin.file', sf_tls_authority ~ '.pem') if (sf_tls_authority ~ '.pem') is file else '' }}
+sf_tls_api_names: >-
+  {{ [sf_api_address] if sf_api_address | default('') and 'control' in group_names and sf_tls_target.authority == 'ca'
+  else [] }}
 sf_tls_alt_names: >-
-  {% for name in ([inventory_hostname, sf_address] + sf_tls_names) | unique -%}
+  {% for name in ([inventory_hostname, sf_address] + sf_tls_names + sf_tls_api_names) | unique -%}
   {{ 'IP' if name is match('([0-9]+[.]){3}[0-9]+$|.*:') else 'DNS' }}:{{ name }}{{ '' if loop.last else ',' }}
   {%- endfor %}
