@@ -128,6 +128,7 @@ ADMIN_VERBS = (
     ("GET", "/nodes/access/load-history"),
     ("GET", "/admin/load"),
     ("GET", "/placements/recovery"),
+    ("GET", "/status"),
     ("GET", "/placements/survival"),
     ("PUT", "/nodes/access/metrics"),
     ("POST", "/nodes/access/cordon"),

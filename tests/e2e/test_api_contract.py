@@ -84,6 +84,7 @@ def test_scenario_responses_match_documented_schemas(
     step("GET", "/blocks")
     step("POST", "/blocks/{name}/lift", {"fenced": True}, status=404, name=node)
     step("GET", "/attention")
+    step("GET", "/status")
     step("GET", "/placements/recovery")
     step("GET", "/placements/survival")
     for view in ("resources", "cluster-capacity", "snapshot", "spawns", "config"):

@@ -114,3 +114,13 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
         assert re.search("expired .*run renew it", text_of(expiring={"items": [expiry], "total": 1}))
     stall = {"cause": "stalled", "since": "2026-01-01T00:00:00Z", "why": "no node can go"}
     assert "no node can go" in text_of(maintenance=stall)
+
+
+def test_overview_says_whether_a_host_may_die(page: Page) -> None:
+    page.visit("")
+    page.sees("No. The loss of a host could need a person.")
+
+    subjects = ["Database", "Redis", "API", "Reconciler", "Storage", "Fencing", "Room", "Backups"]
+    assert page.texts(".status-checks strong") == subjects
+    assert "systemctl restart sf-backup" in page.texts(".status-checks code")
+    assert page.fits()

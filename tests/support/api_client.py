@@ -35,6 +35,13 @@ def admin_on_sqlite(folder: Path) -> Iterator[As]:
     with closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
         migrate_quickly(db)
         namespaces.ensure(db, "system")
-        settings = load_settings(None, {"FLEET_BLOBS_PATH": str(folder), "FLEET_SNAPSHOTS_PATH": f"{folder}/snapshots"})
+        settings = load_settings(
+            None,
+            {
+                "FLEET_BLOBS_PATH": str(folder),
+                "FLEET_SNAPSHOTS_PATH": f"{folder}/snapshots",
+                "FLEET_REDIS_URL": f"unix://{folder}/no-redis",
+            },
+        )
         with client_for(bootstrap.with_parts(settings, db, lambda _wake: None, {})) as client:
             yield As.with_token(client, TOKEN)

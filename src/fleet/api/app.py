@@ -54,6 +54,7 @@ from fleet.api.routers import (
     snapshot_imports,
     snapshot_transfers,
     spawns,
+    status,
     storage_pools,
     tasks,
 )
@@ -65,8 +66,10 @@ from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
 from fleet.services.images.mirror import Mirror
+from fleet.services.monitoring import expiring
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
+from fleet.services.monitoring.status.report import StatusReader
 from fleet.telemetry import get_logger
 
 THREADS: Final = 8
@@ -99,6 +102,7 @@ _ROUTERS: Final = (
     admin,
     backtests,
     spawns,
+    status,
     storage_pools,
     leftovers,
     attach,
@@ -125,6 +129,7 @@ def create_app(
     app.state.gauges = Gauges(context.database)
     app.state.replication = ReplicationGauges(context.database)
     app.state.certificate_expiry = certificate_expiry
+    app.state.status_reader = StatusReader(context, expiring.of_api(context.settings.node_name, certificate_expiry))
     app.state.explain_quota = ExplainQuota()
     app.state.whole_list_quota = ExplainQuota("whole lists")
     app.state.console_threads = ConsoleThreads()

@@ -48,6 +48,7 @@ COMMANDS: Final = {
     "rules": ("cli.commands.rules:app", "Check whether the constraints of instances hold."),
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
+    "status": ("cli.commands.status:status", "Show whether the fleet could lose a host now (admin only)."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
     "top": ("cli.commands.top:top", "Show the busiest and the most starved guests."),

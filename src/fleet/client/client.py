@@ -8,6 +8,7 @@ from fleet.client.leftovers import Leftovers
 from fleet.client.maintenance import Maintenances
 from fleet.client.namespaces import Claims, Keys, Namespaces
 from fleet.client.nodes import Nodes, Tasks
+from fleet.client.records import Status
 from fleet.client.session import Session
 from fleet.client.snapshots import Snapshots
 
@@ -64,6 +65,10 @@ class Client(Session):
     @property
     def claims(self) -> Claims:
         return Claims(self)
+
+    def status(self) -> Status:
+        """Return whether the fleet could lose any one host now. Admin only."""
+        return Status.of(self.get("/status"))
 
     def new_disks_pool(self) -> str:
         """Return the pool of new disks that name none. compat(0.3.0): its API marks no pool."""

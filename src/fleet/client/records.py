@@ -460,3 +460,39 @@ class LeftoverList(Record):
     items: list[Leftover]
     unanswered: dict[str, str]
     control_host: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class StatusProblem(Record):
+    detail: str
+    next_step: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class StatusCheck(Record):
+    subject: str
+    ok: bool
+    summary: str
+    problems: list[StatusProblem]
+    notes: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Expiry(Record):
+    kind: str
+    host: str | None
+    expires_at: datetime
+    command: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Expiries(Record):
+    items: list[Expiry]
+    total: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Status(Record):
+    can_lose_host: bool
+    checks: list[StatusCheck]
+    expiring: Expiries

@@ -154,6 +154,10 @@ def lasting_refusal(
     return None
 
 
+def are_too_many_missing(missing: int, nodes: int) -> bool:
+    return missing > 1 and missing * 10 > nodes
+
+
 def cannot_restart(guests: str) -> FenceRefusal:
     return FenceRefusal(FenceReason.GUEST_CANNOT_RESTART, f"these guests could not restart elsewhere: {guests}")
 
@@ -197,7 +201,7 @@ def refusal(
             f"{len(failures)} automatic attempts have failed in this outage",
         ),
         (
-            missing > 1 and missing * 10 > cluster.nodes,
+            are_too_many_missing(missing, cluster.nodes),
             FenceReason.TOO_MANY_MISSING,
             f"{missing} of {cluster.nodes} nodes are missing",
         ),

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from fleet.api import instance_schemas
-from fleet.api.routers import claims, disk_snapshots, images, namespaces, nodes, operations, rebalance, tasks
+from fleet.api.routers import claims, disk_snapshots, images, namespaces, nodes, operations, rebalance, status, tasks
 from fleet.client import Instance, NewKey, UnexpectedResponse, records
 from fleet.client.instances import InstanceChanges, InstanceFields
 from fleet.client.namespaces import ClaimChanges, RotateOptions
@@ -30,6 +30,8 @@ from fleet.services.inventory.nodes import NodeBody
         (records.Namespace, namespaces.NamespaceAnswer),
         (records.NewKey, namespaces.NewKeyAnswer),
         (records.Claim, claims.ClaimAnswer),
+        (records.Status, status.StatusAnswer),
+        (records.StatusCheck, status.StatusCheckAnswer),
     ],
 )
 def test_record_has_every_field_of_the_answer(record, answer):

@@ -62,6 +62,10 @@ def read(urls: Sequence[URL]) -> dict[str, State]:
         return dict(zip(map(address_of, urls), threads.map(_state, urls), strict=True))
 
 
+def host_of(address: str) -> str:
+    return address.rpartition(":")[0]
+
+
 def members_of(states: Mapping[str, State]) -> dict[str, Member]:
     return {address: state for address, state in states.items() if isinstance(state, Member)}
 
@@ -71,7 +75,7 @@ def why_stops_without(states: Mapping[str, State], host: str) -> str | None:
 
     `host` is spelled as in `DATABASE_URL`. With a port, it means only that server.
     """
-    others = {address: state for address, state in states.items() if host not in {address, address.rpartition(":")[0]}}
+    others = {address: state for address, state in states.items() if host not in {address, host_of(address)}}
     if len(others) == len(states):
         return None
     if not others:
@@ -116,7 +120,13 @@ def clock_skews(members: Mapping[str, Member]) -> dict[str, float]:
 
 
 def _state(url: URL) -> State:
-    engine = create_engine(url, poolclass=NullPool, connect_args=driver_options(url) | _TIMEOUTS)
+    engine = create_engine(
+        url,
+        poolclass=NullPool,
+        connect_args=driver_options(url) | _TIMEOUTS,
+        isolation_level="AUTOCOMMIT",
+        skip_autocommit_rollback=True,  # a Galera member that is cut off refuses a ROLLBACK
+    )
     try:
         with engine.connect() as conn:
             status = {row.Variable_name: row.Value for row in conn.exec_driver_sql(_STATUS)}

@@ -88,7 +88,7 @@ class Forecaster:
             bound = _bound_guests(margins.guests_by_node, running, unblockable.get(node.name, ()))
             if not bound and not self._devices[node.name].levels:
                 bound = _outside_ceph(running, ceph_level.covered_pools(ctx.database, node.name))
-            stranded = [] if bound else _without_destination(margins, node.name, running)
+            stranded = [] if bound else without_destination(margins, node.name, running)
             replicas = [guest for guest in stranded if would_wait(margins.destinations(), guest, not_running)]
             if replicas:
                 self.waiting_replicas[node.name] = sorted(qualified(guest.namespace, guest.name) for guest in replicas)
@@ -110,7 +110,7 @@ def _bound_guests(
     return sorted(bound)
 
 
-def _without_destination(margins: Margins, node: str, running: Sequence[Guest]) -> list[Guest]:
+def without_destination(margins: Margins, node: str, running: Sequence[Guest]) -> list[Guest]:
     if not running:
         return []
     guests = margins.guests_by_node.guests[node]

@@ -8,6 +8,7 @@ import { live } from "../lib/live.js";
 import { attentionSection } from "../ui/attention.js";
 import { loadReader } from "../ui/chart.js";
 import { decisionList } from "../ui/decision.js";
+import { statusSection } from "../ui/status.js";
 import { taskTable } from "../ui/task.js";
 import { countTile, empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
@@ -80,6 +81,7 @@ export function overviewView() {
   return [
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
     attentionSection(),
+    may("GET /status") && statusSection(),
     live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
     el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
   ];

@@ -1,0 +1,124 @@
+"""Whether database, Redis, API and reconciler would go on without any one host, and whether there is a backup."""
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import Final
+from urllib.parse import urlsplit
+
+from fleet.ledger.db import replication
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.replication import Member, Primary, Replica, State
+from fleet.ledger.records import reconcilers, summaries
+from fleet.model.errors import ApiUnavailable
+from fleet.queue import redundancy
+from fleet.queue.connection import connect
+from fleet.services.monitoring.attention import Attention
+from fleet.services.monitoring.status.check import Check, Problem, needed_hosts
+from fleet.services.recovery.service_watch import ApiProbe
+from fleet.services.tasks.steps import listed
+
+SKEW_SECONDS_MAX: Final = 1  # as in the alert FleetGaleraClockSkew
+MAJORITY_HOSTS_MIN: Final = 3
+_ADD_CONTROL_HOST: Final = "add a host to the group `control` and run `site.yml`"
+
+
+def database(db: Database) -> Check:
+    if db.is_sqlite:
+        problem = Problem("the ledger is a file on one host", "install fleet with MariaDB Galera on three hosts")
+        return Check(subject="database", summary="SQLite", problems=[problem])
+    return database_servers(replication.read(db.urls))
+
+
+def database_servers(states: Mapping[str, State]) -> Check:
+    reasons = {host: replication.why_stops_without(states, host) for host in map(replication.host_of, states)}
+    members = replication.members_of(states)
+    unwell = [address for address, state in states.items() if not _is_well(state)]
+    if members:
+        summary = f"Galera; members that serve: {len(states) - len(unwell)} of {len(states)}"
+        next_step = "run members on three hosts, and name them all in DATABASE_URL"
+    else:
+        summary = "one MariaDB server" if len(states) == 1 else f"{len(states)} MariaDB servers"
+        next_step = "put three hosts into the group `mariadb`, and run `convert-to-galera.yml`"
+    notes = []
+    if unwell:
+        notes.append(f"down, cut off or behind: {listed(unwell)}")
+        next_step = f"bring back {listed(unwell)}; `journalctl -u mariadb` there gives the cause"
+    for address, seconds in replication.clock_skews(members).items():
+        if seconds > SKEW_SECONDS_MAX:
+            notes.append(f"the clock of {address} is {seconds:.0f} s off; check `timedatectl` there")
+    return Check(subject="database", summary=summary, problems=needed_hosts(reasons, next_step), notes=notes)
+
+
+def _is_well(state: State) -> bool:
+    if isinstance(state, Member):
+        return state.serves and not state.stalls_cluster
+    if isinstance(state, Replica):
+        return state.receives_and_applies
+    return isinstance(state, Primary)
+
+
+def redis(url: str) -> Check:
+    with closing(connect(url)) as client:
+        found = redundancy.read(client)
+    reasons = {host: redundancy.why_stops_without(found, host) for host in found.hosts}
+    silent = [f"{address.host}:{address.port}" for address, view in found.sentinels.items() if view is None]
+    total = len(found.sentinels)
+    next_step = "check `systemctl status redis-server redis-sentinel` on each Redis host, then run `site.yml`"
+    if len(found.hosts) < MAJORITY_HOSTS_MIN:
+        next_step = "put three hosts into the group `redis`, and run `site.yml`"
+    return Check(
+        subject="redis",
+        summary="one server" if found.only_server else f"sentinels that answer: {total - len(silent)} of {total}",
+        problems=needed_hosts(reasons, next_step),
+        notes=[f"no answer from {listed(silent)}"] if silent else [],
+    )
+
+
+def api(urls: Sequence[str], ca_file: str) -> Check:
+    with ThreadPoolExecutor(max(1, len(urls)), thread_name_prefix="api-probe") as threads:
+        answers = dict(zip(urls, threads.map(partial(_is_ready, ca_file), urls), strict=True))
+    ready = [url for url in urls if answers[url]]
+    silent = [url for url in urls if not answers[url]]
+    problems = []
+    if len({urlsplit(url).hostname for url in urls}) <= 1:
+        problems.append(Problem("API_URL names no second control host", _ADD_CONTROL_HOST))
+    elif len({urlsplit(url).hostname for url in ready}) <= 1:
+        problems.append(Problem("no second control host is ready", "check `systemctl status sf-api` on the others"))
+    return Check(
+        subject="api",
+        summary=f"addresses that are ready: {len(ready)} of {len(urls)}" if urls else "API_URL is not set",
+        problems=problems,
+        notes=[f"not ready: {listed(silent)}"] if silent else [],
+    )
+
+
+def _is_ready(ca_file: str, url: str) -> bool:
+    try:
+        ApiProbe([url], ca_file)()
+    except ApiUnavailable:
+        return False
+    return True
+
+
+def reconciler(db: Database, attention: Attention) -> Check:
+    hosts = reconcilers.present(db)
+    next_step = "check `systemctl status sf-reconciler` on the control hosts"
+    problems = []
+    if attention.is_reconciler_silent:
+        problems.append(Problem("none has worked in the last two minutes", next_step))
+    elif len(hosts) <= 1:
+        problems.append(Problem("no second host would take over", f"{next_step}, or {_ADD_CONTROL_HOST}"))
+    summary = f"runs on {listed(hosts)}" if hosts else "none has announced itself"
+    return Check(subject="reconciler", summary=summary, problems=problems)
+
+
+def backups(db: Database, attention: Attention) -> Check:
+    last = summaries.get(db, summaries.Subject.BACKUP)
+    next_step = "run `systemctl restart sf-backup` on a control host; `journalctl -u sf-backup` shows its errors"
+    if last is None:
+        return Check(subject="backups", summary="none yet", problems=[Problem("the ledger has no backup", next_step)])
+    summary = f"the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
+    problems = [Problem("the next is overdue", next_step)] if attention.seconds_without_backup else []
+    return Check(subject="backups", summary=summary, problems=problems)

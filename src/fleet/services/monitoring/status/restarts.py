@@ -1,0 +1,104 @@
+"""Whether the guests of any one node would restart elsewhere: storage, fencing and room."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from fleet.ledger.nodes import outages, recovery_obstacles
+from fleet.model.fence_conditions import FenceReason, are_too_many_missing
+from fleet.services.base.context import Context
+from fleet.services.monitoring.status.check import Check, Problem
+from fleet.services.monitoring.status.survey import Survey
+from fleet.services.tasks import recovery_forecast
+from fleet.services.tasks.steps import listed
+
+FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX
+_SHOW_ALL: Final = "`fleet capacity --all` has the obstacle of each node"
+NEXT_STEPS: Final[Mapping[str, str]] = {
+    FenceReason.DISABLED: "give each hypervisor an `sf_fence`, set AUTO_EVACUATE, and run `site.yml`",
+    FenceReason.UNKNOWN: "wait a minute; if this stays, read `journalctl -u sf-reconciler` on the control hosts",
+    FenceReason.NOT_IN_FILE: "give {node} an `sf_fence`, and run `site.yml`",
+    FenceReason.MANUAL: "remove `manual` from `sf_fence`, or set `sf_fence_control_hosts: true`; then run `site.yml`",
+    FenceReason.CORDONED: "run `fleet node uncordon {node}`, or drain it",
+    FenceReason.DRAINING: "wait for the drain, or run `fleet node undrain {node}`",
+    FenceReason.OLD_WORKER: "upgrade {node} with `rollout.yml`",
+    "own_host": "start sf-reconciler on another control host",
+    "needed_server": "first repair what this report says about database, Redis and API",
+    FenceReason.GUEST_CANNOT_RESTART: f"remove that cause, or stop these guests; {_SHOW_ALL}",
+}
+
+
+def storage(survey: Survey) -> Check:
+    problems = []
+    for pool, nodes in sorted(survey.nodes_by_unusable_pool.items()):
+        next_step = f"repair the storage; `fleet node show {nodes[0]}` gives the cause"
+        problems.append(Problem(f"pool {pool} is offline or full on {listed(nodes)}", next_step))
+    if survey.with_local_disk:
+        detail = f"these guests have a local disk: {listed(sorted(survey.with_local_disk))}"
+        problems.append(Problem(detail, "move each disk to a shared pool with `fleet instance disk move`"))
+    guests = sum(survey.guests_by_node.values())
+    summary = f"running guests with only shared disks: {guests - len(survey.with_local_disk)} of {guests}"
+    return Check(subject="storage", summary=summary, problems=problems)
+
+
+def room(survey: Survey) -> Check:
+    problems = []
+    notes = []
+    if survey.stranded:
+        detail = f"no other node can take {listed(sorted(survey.stranded))}"
+        problems.append(Problem(detail, "open or add a node, or free room; `fleet capacity --survive node` says why"))
+    if survey.unplanned_nodes:
+        detail = f"there was no time to plan the loss of {listed(survey.unplanned_nodes)}"
+        problems.append(Problem(detail, "run `fleet capacity --survive node`"))
+    if survey.waiting_replicas:
+        notes.append(f"these replicas would wait while their siblings run: {listed(sorted(survey.waiting_replicas))}")
+    guests = sum(survey.guests_by_node.values())
+    unplanned = sum(survey.guests_by_node[node] for node in survey.unplanned_nodes)
+    placed = guests - unplanned - len(survey.stranded) - len(survey.waiting_replicas)
+    summary = f"running guests with a destination: {placed} of {guests}"
+    return Check(subject="room", summary=summary, problems=problems, notes=notes)
+
+
+def fencing(ctx: Context, survey: Survey) -> Check:
+    obstacles = recovery_obstacles.read(ctx.database)
+    if obstacles.of_all:
+        problem = Problem(obstacles.of_all.detail, NEXT_STEPS[obstacles.of_all.reason])
+        return Check(subject="fencing", summary="unknown" if obstacles.is_enabled else "manual", problems=[problem])
+    problems = list(_cluster_problems(ctx))
+    if (obstacles.age_seconds or 0) > FORECAST_AGE_SECONDS_MAX:
+        problems.append(Problem("the forecast is out of date", NEXT_STEPS[FenceReason.UNKNOWN]))
+    hindered = [node for node in survey.guests_by_node if node in obstacles.by_node]
+    empty = []
+    nodes_by_reason = defaultdict(list)
+    for node in hindered:
+        reason = obstacles.by_node[node].reason
+        # That reason also covers domains which the ledger does not know.
+        if survey.guests_by_node[node] or reason == FenceReason.GUEST_CANNOT_RESTART:
+            nodes_by_reason[reason].append(node)
+        else:
+            empty.append(node)
+    for reason, (first, *others) in nodes_by_reason.items():
+        detail = f"{first}: {obstacles.by_node[first].detail}"
+        if others:
+            detail += f"; likewise {listed(others)}"
+        problems.append(Problem(detail, NEXT_STEPS.get(reason, _SHOW_ALL).format(node=first)))
+    nodes = len(survey.guests_by_node)
+    return Check(
+        subject="fencing",
+        summary=f"nodes without an obstacle: {nodes - len(hindered)} of {nodes}",
+        problems=problems,
+        notes=[f"no guest runs on {listed(empty)}; {_SHOW_ALL}"] if empty else [],
+    )
+
+
+def _cluster_problems(ctx: Context) -> Iterator[Problem]:
+    """Yield what the forecast leaves out, because it concerns no single node."""
+    cluster = outages.read(ctx.database)
+    missing = [outage.name for outage in cluster.outages]
+    if are_too_many_missing(len(missing) + 1, cluster.nodes):
+        next_step = f"bring {missing[0]} back, or switch it off and run `fleet node evacuate {missing[0]} --fenced`"
+        yield Problem(f"no further node would be fenced while these are missing: {listed(missing)}", next_step)
+    limit = ctx.configuration().fence_max_per_hour
+    if cluster.attempts >= limit:
+        detail = f"the automatic fencings of the last hour have reached FENCE_MAX_PER_HOUR ({limit})"
+        yield Problem(detail, f"wait, or run `fleet ctl set-config FENCE_MAX_PER_HOUR {cluster.attempts + 1}`")

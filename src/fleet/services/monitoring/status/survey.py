@@ -1,0 +1,82 @@
+"""What the loss of each node would mean for its running guests.
+
+It applies the tests of the recovery forecast. The stored forecast has only a node's first obstacle, and none without
+`AUTO_EVACUATE`, so it cannot say whether storage and room would do.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_figures, recovery_obstacles
+from fleet.ledger.nodes.node_figures import SampledNode
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.node import NodeState
+from fleet.model.sample import storage_problem
+from fleet.model.storage_pools import pools_in
+from fleet.names import qualified
+from fleet.placement.moves.margins import Margins
+from fleet.placement.moves.replicas import would_wait
+from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestReader
+from fleet.services.tasks.recovery_forecast import without_destination
+
+PLANNING_SECONDS: Final = 10  # then the client still waits
+PAGE_NODES: Final = 1000
+
+
+@dataclass(slots=True)
+class Survey:
+    """It leaves out the nodes that are missing already. A guest is given as `NAMESPACE/NAME on NODE`."""
+
+    guests_by_node: dict[str, int] = field(default_factory=dict)
+    with_local_disk: list[str] = field(default_factory=list)
+    stranded: list[str] = field(default_factory=list)
+    waiting_replicas: list[str] = field(default_factory=list)
+    unplanned_nodes: list[str] = field(default_factory=list)  # the time ran out
+    nodes_by_unusable_pool: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+
+
+def take(ctx: Context) -> Survey:
+    db = ctx.database
+    frame = ctx.views.peek().frame
+    reader = GuestReader(db, frame)
+    reader.read(frame.nodes.node_ids)
+    guests_by_node = reader.guests_by_node
+    margins = Margins(guests_by_node, lambda: frame)
+    stopped = recovery_obstacles.stopped_instances(db)
+    not_running = recovery_obstacles.not_running_instances(db)
+    deadline = ctx.elapsed() + PLANNING_SECONDS
+    survey = Survey()
+    for node in _present_nodes(db):
+        for pool in _unusable_pools(node):
+            survey.nodes_by_unusable_pool[pool].append(node.name)
+        running = [guest for guest in guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
+        names = {guest.uuid: f"{qualified(guest.namespace, guest.name)} on {node.name}" for guest in running}
+        survey.guests_by_node[node.name] = len(running)
+        for guest in running:
+            if guests_by_node.origins[guest.home].lost_disks(guest):
+                survey.with_local_disk.append(names[guest.uuid])
+        if running and ctx.elapsed() >= deadline:
+            survey.unplanned_nodes.append(node.name)
+            continue
+        for guest in without_destination(margins, node.name, running):
+            if would_wait(margins.destinations(), guest, not_running):
+                survey.waiting_replicas.append(names[guest.uuid])
+            else:
+                survey.stranded.append(names[guest.uuid])
+    return survey
+
+
+def _present_nodes(db: Database) -> Iterator[SampledNode]:
+    page = node_figures.sampled(db, PAGE_NODES, "", with_counters=False)
+    while page:
+        yield from (node for node in page if node.state != NodeState.MISSING)
+        page = node_figures.sampled(db, PAGE_NODES, page[-1].name, with_counters=False)
+
+
+def _unusable_pools(node: SampledNode) -> list[str]:
+    pools = [name for name, pool in pools_in(node.metrics).items() if pool.offline or pool.is_full]
+    return [DEFAULT_POOL, *pools] if storage_problem(node.metrics) else pools

@@ -1,0 +1,44 @@
+// Whether the fleet could lose a host now: what `fleet status` shows.
+
+import { get } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { sentence } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { badge, notice, section, withCode } from "./widgets.js";
+
+const POLL_SECONDS = 15;
+const LABELS = {
+  database: "Database",
+  redis: "Redis",
+  api: "API",
+  reconciler: "Reconciler",
+  storage: "Storage",
+  fencing: "Fencing",
+  room: "Room",
+  backups: "Backups",
+};
+
+const problem = ({ detail, next_step: next }) => [el("p", withCode(detail)), el("p.soft", "Next: ", withCode(next))];
+
+const checkCard = ({ subject, ok, summary, problems, notes }) =>
+  el(
+    "div.card",
+    { key: subject },
+    el("header", el("strong", LABELS[subject] ?? subject), ok ? badge("yes", "good") : badge("no", "bad")),
+    [summary, ...notes].map((text) => el("p.soft", withCode(text))),
+    problems.map(problem),
+  );
+
+export const statusReport = ({ can_lose_host: canLose, checks }) => [
+  canLose
+    ? notice("good", "Yes. The fleet would recover from the loss of any one host by itself.")
+    : notice("warn", "No. The loss of a host could need a person."),
+  el("div.status-checks", checks.map(checkCard)),
+];
+
+export function statusSection() {
+  // An earlier "yes" must not stay on the page, not even dimmed.
+  const failed = (error) => notice("warn", "Could not find out. ", sentence(error.message));
+  const content = live(() => get("/status").then(statusReport, failed), { seconds: POLL_SECONDS });
+  return section("Could I lose a host now?", content);
+}
