@@ -46,6 +46,9 @@
         cmd: "{{ sf_mariadb_client }}"
         stdin: "{{ lookup('ansible.builtin.template', 'fleet-grants.sql.j2') }}"
       delegate_to: "{{ item }}"
-      loop: "{{ [(sf_galera_asked.results | min(attribute='rc')).item] if sf_has_galera else [] }}"
+      # Ansible evaluates the loop also on the hosts that skip these tasks.
+      loop: >-
+        {{ (sf_galera_asked.results | default([]) | selectattr('rc', 'defined') | sort(attribute='rc'))[:1]
+        | map(attribute='item') }}
       register: sf_mariadb_granted
       changed_when: sf_mariadb_granted.stdout is search('GRANT|REVOKE')
