@@ -165,6 +165,16 @@ def test_cause_fails_only_its_own_line(db, ctx, change, subject, text):
     assert text in found[subject]
 
 
+def test_fencing_is_no_once_the_hourly_limit_is_reached(db, ctx):
+    fenced = """INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
+        VALUES (:node, :node, 'off', 'done', '', '', {now})"""
+    execute(db, fenced, node="b")
+    assert problems(ctx) == {}
+
+    execute(db, fenced, node="c")
+    assert "set-config FENCE_MAX_PER_HOUR 3" in problems(ctx)["fencing"]
+
+
 def test_obstacle_of_an_empty_node_matters_only_for_unknown_guests(db, ctx):
     forecast(db, b=FenceReason.NOT_IN_FILE)
     assert problems(ctx) == {}

@@ -5,7 +5,7 @@
     argv: >-
       {{ ['sh', '-s'] + (['/etc/sf/tls'] if sf_has_tls else [])
       + (['/etc/pki/libvirt', '/etc/pki/qemu'] if sf_has_libvirt else [])
-      + (['/etc/mysql/galera'] if 'mariadb' in group_names and sf_has_galera | default(false) else []) }}
+      + (['/etc/mysql/galera'] if 'mariadb' in group_names and sf_has_galera else []) }}
     stdin: "{{ lookup('ansible.builtin.file', 'expiries.sh') }}"
   register: sf_expiries
   changed_when: false

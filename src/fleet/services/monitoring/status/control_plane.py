@@ -40,7 +40,7 @@ def database_servers(states: Mapping[str, State]) -> Check:
         next_step = "run members on three hosts, and name them all in DATABASE_URL"
     else:
         summary = "one MariaDB server" if len(states) == 1 else f"{len(states)} MariaDB servers"
-        next_step = "put three hosts into the group `mariadb`, and run `convert-to-galera.yml`"
+        next_step = "set `sf_mariadb_mode: galera` for three `mariadb` hosts, and run `convert-to-galera.yml`"
     notes = []
     if unwell:
         notes.append(f"down, cut off or behind: {listed(unwell)}")

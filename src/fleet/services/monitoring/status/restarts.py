@@ -22,8 +22,8 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     FenceReason.CORDONED: "run `fleet node uncordon {node}`, or drain it",
     FenceReason.DRAINING: "wait for the drain, or run `fleet node undrain {node}`",
     FenceReason.OLD_WORKER: "upgrade {node} with `rollout.yml`",
-    "own_host": "start sf-reconciler on another control host",
-    "needed_server": "first repair what this report says about database, Redis and API",
+    FenceReason.OWN_HOST: "start sf-reconciler on another control host",
+    FenceReason.NEEDED_SERVER: "first repair what this report says about database, Redis and API",
     FenceReason.GUEST_CANNOT_RESTART: f"remove that cause, or stop these guests; {_SHOW_ALL}",
 }
 
