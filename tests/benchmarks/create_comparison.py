@@ -71,6 +71,7 @@ class Variant:
     bodies: Bodies = plain
     certificate: Path | None = None  # None: plain HTTP
     sends_keys: bool = False
+    own_server: MariaDBServer | None = None  # None: the one that the variants share
 
     def drive(self, clients: int, seconds: float) -> Load:
         return drive(
@@ -273,7 +274,8 @@ def in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, 
         variant.drive(CLIENTS, WARM_SECONDS)
     for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
         variant = variants[name]
-        spent = ProcessorTime([*variant.processes, psutil.Process(server.pid)])
+        database = variant.own_server or server
+        spent = ProcessorTime([*variant.processes, psutil.Process(database.pid)])
         load = variant.drive(clients, seconds / TURNS_PER_ROUND)
         spent_seconds[name].append(spent.seconds())
         loads[name].append(load)

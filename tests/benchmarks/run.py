@@ -34,6 +34,7 @@ from tests.benchmarks import (
     disk_moves,
     drains,
     forecasts,
+    galera_creates,
     growth,
     guests,
     hardware,
@@ -91,6 +92,7 @@ NAMES = (
     "shared-storage",
     "tools-and-pools",
     "rbd-creates",
+    "galera",
     "races",
     "creates-1000",
     "rules",
@@ -118,6 +120,7 @@ CREATE_COMPARISONS = {
     "shared-storage": storage_creates.beside_local_disks,
     "tools-and-pools": storage_creates.other_requests,
     "rbd-creates": storage_creates.on_rbd,
+    "galera": galera_creates.beside_single_server,
     "survive-creates": survival.creates,
 }
 

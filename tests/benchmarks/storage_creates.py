@@ -58,10 +58,10 @@ def beside_local_disks(server: MariaDBServer, pace: Pace) -> list[Figure]:
             variants[LOCAL_OF_PEER] = _plain(stack, server, METRICS, peer.daemon("api"))
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
-    figures.append(_cost_ratio(measured, SHARED, LOCAL, at_most=1.25))
-    figures.append(_cost_ratio(measured, FROM_PYTHON, LOCAL, at_most=1.5))
+    figures.append(cost_ratio(measured, SHARED, LOCAL, at_most=1.25))
+    figures.append(cost_ratio(measured, FROM_PYTHON, LOCAL, at_most=1.5))
     if peer is not None:
-        figures.append(_cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=1.05))
+        figures.append(cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=1.05))
     return figures
 
 
@@ -74,7 +74,7 @@ def other_requests(server: MariaDBServer, pace: Pace) -> list[Figure]:
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
-    return [*figures, _cost_ratio(measured, FROM_TOOLS, LOCAL), _cost_ratio(measured, IN_POOL, LOCAL)]
+    return [*figures, cost_ratio(measured, FROM_TOOLS, LOCAL), cost_ratio(measured, IN_POOL, LOCAL)]
 
 
 def on_rbd(server: MariaDBServer, pace: Pace) -> list[Figure]:
@@ -88,7 +88,7 @@ def on_rbd(server: MariaDBServer, pace: Pace) -> list[Figure]:
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
-    return [*figures, _cost_ratio(measured, ON_RBD, LOCAL, at_most=1.3)]
+    return [*figures, cost_ratio(measured, ON_RBD, LOCAL, at_most=1.3)]
 
 
 def from_python(client: int, nth: int) -> dict[str, Any]:
@@ -143,6 +143,6 @@ def _claim_equal_parts(admin: Client, built: Stage) -> None:
         admin.claims.create(namespace, **limits, limit_resources=quotas, expires_in_seconds=None)
 
 
-def _cost_ratio(measured: Mapping[str, Measured], name: str, other: str, at_most: float | None = None) -> Figure:
+def cost_ratio(measured: Mapping[str, Measured], name: str, other: str, at_most: float | None = None) -> Figure:
     ratio = measured[name].processor_time.value / measured[other].processor_time.value
     return Figure(name=f"processor time of a mixed create: {name} / {other}", value=ratio, unit="", at_most=at_most)
