@@ -1,6 +1,7 @@
 """The role sf_mariadb with Galera on container hosts: forming, TLS, starts without a person, and lost members."""
 
 import contextlib
+import itertools
 import json
 import re
 import sys
@@ -23,7 +24,7 @@ database = json.loads(sys.argv[1])["database"]
 """
 # Prints how the port ends a handshake. With TLS 1.2, a refusal of the client's certificate is part of it.
 HANDSHAKE = """
-import socket, ssl, sys
+import select, socket, ssl, sys
 address, port, folder = sys.argv[1:]
 context = ssl.create_default_context(cafile="/etc/mysql/galera/ca.pem")
 context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -33,7 +34,9 @@ with socket.create_connection((address, port), 20) as connection:
     try:
         if folder == "plain":
             connection.sendall(b"no TLS here\\n")
-            print("refused" if connection.recv(1) in (b"", b"\\x15") else "accepted")
+            # Galera greets a peer at once. It leaves a refused connection open, or sends a TLS alert.
+            readable, _, _ = select.select([connection], [], [], 3)
+            print("accepted" if readable and connection.recv(1) not in (b"", b"\\x15") else "refused")
         else:
             context.wrap_socket(connection, server_hostname=address)
             print("accepted")
@@ -140,16 +143,16 @@ def refuse_strangers(site):
         return c2.run(f"python3 - {c2.address} {port} {folder}", stdin=HANDSHAKE)
 
     assert {folder: answer(4567, folder) for folder in ANSWERS} == ANSWERS
-    # The other ports are open only until the donor connects, and each takes one connection.
+    # The other ports are open only until the donor connects, and any other connection ends that attempt to join.
     c2.run("apt-get install -qq nftables; nft add table inet test")
     c2.run("nft 'add chain inet test in { type filter hook input priority 0; }'")
-    for folder, expected in ANSWERS.items():
-        c2.run("systemctl stop mariadb")
+    for port, folder in itertools.product((4568, 4444), ANSWERS):
+        c2.run("systemctl stop mariadb; nft flush chain inet test in")
         wait_for_cluster([c1, c3])
         rows = write(c1)
         c2.run("nft 'add rule inet test in iifname eth0 tcp dport { 4444, 4568 } drop'; systemctl start mariadb")
-        assert [answer(4568, folder), answer(4444, folder)] == [expected, expected], folder
-        c2.run("nft flush chain inet test in")
+        assert answer(port, folder) == ANSWERS[folder], (port, folder)
+    c2.run("nft delete table inet test")
     wait_for_cluster(hosts, rows)
 
 
@@ -159,9 +162,11 @@ def restart_members(site):
         wait_for_cluster([c2, c3])
         rows = write(c2)
     wait_for_cluster(hosts, rows)
-    for _ in range(2):
+    for _ in range(5):
         c3.run("systemctl restart mariadb")
         wait_for_cluster(hosts, rows)
+    # With a fixed view number, each restart needs one more try than the last.
+    assert log_of_this_start(c3).count("New COMPONENT: primary = no") <= 2
     assert "cut off from the majority" not in c3.run("journalctl -u mariadb")
 
 
@@ -192,6 +197,15 @@ def start_after_clean_stops(site):
     on_all(hosts, "systemctl start mariadb")
     wait_for_cluster(hosts, rows)
 
+    *_, rows = stop_in_turn(c3, c2, c1)
+    on_all([c1, c2], "systemctl start mariadb")
+    assert_waiting([c1, c2])
+    c3.run("systemctl start mariadb")  # the oldest data, with the highest view number
+    wait_for_cluster(hosts, rows)
+
+
+def await_newest_member(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
     *_, rows = stop_in_turn(c1, c2, c3)
     on_all([c1, c2], "systemctl start mariadb")
     assert_waiting([c1, c2])
@@ -283,6 +297,7 @@ def test_cluster_starts_by_itself_and_never_from_older_data(release):
         crash_one_of_two(site)
         start_after_power_cut(site)
         start_after_clean_stops(site)
+        await_newest_member(site)
         restart_majority_during_partition(site)
         lose_newest_disk(site)
         lose_newest_member(site)
