@@ -1,9 +1,11 @@
 """A host dies while a maintenance empties it."""
 
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
+from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import fencings
 from fleet.model.node import Scheduling
 from fleet.services.tasks import drain, steps
@@ -17,6 +19,8 @@ from tests.faults.maintenance_steps import advance, n1, start_n1, states_of_n1
 def site(tmp_path, mariadb_ledger_url, redis_url):
     with closing(FencingRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
         site.prepare()
+        # The destination of an unfinished migration must say that it does not have the guest.
+        site.context = replace(site.context, ask=lambda _node, asked: answer_question(site.drivers, "", asked))
         site.publish("n1", storage="nfs")
         site.step(start_n1(site))
         assert states_of_n1(site) == ("draining", "draining")

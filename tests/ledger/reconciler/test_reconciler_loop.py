@@ -240,7 +240,13 @@ def test_first_turn_stores_what_the_views_read(
     monkeypatch.setattr(overview, "SMALL_FLEET_NODES", -1)  # some are stored only for a large fleet
     candidate(db, client, "one").turn()
 
-    stored_elsewhere = {Subject.BACKUP, Subject.RECOVERY_OBSTACLES, Subject.USAGE_RETENTION}
+    stored_elsewhere = {
+        Subject.WAITING_REPLICAS,
+        Subject.CERTIFICATES,
+        Subject.BACKUP,
+        Subject.RECOVERY_OBSTACLES,
+        Subject.USAGE_RETENTION,
+    }
     assert {subject for subject in Subject if summaries.get(db, subject) is None} == stored_elsewhere
 
 
