@@ -19,7 +19,7 @@ from fleet.ledger.records import events
 from fleet.model.errors import Conflict
 from fleet.model.operation import disk_wait
 from fleet.model.progress import ProgressReport
-from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
 RUNNING_READ_MAX = 1000
@@ -160,6 +160,13 @@ def patch_params(conn: Connection, task_id: str, patch: Mapping[str, Any]) -> No
 def save_deadline(conn: Connection, task: Task) -> None:
     """Store the deadline together with the parameters, which say how far it has grown."""
     SET_DEADLINE.run(conn, vars(task), params=to_json(task.params))
+
+
+def renew_deadline(db: Database, task: Task) -> Task:
+    """Let the default deadline begin again."""
+    renewed = replace(task, deadline_at=task.read_at + DEADLINE_SECONDS * 1_000_000)
+    db.unit(lambda conn: save_deadline(conn, renewed))
+    return renewed
 
 
 def take_over(conn: Connection, task_id: str, lease_number: int) -> None:

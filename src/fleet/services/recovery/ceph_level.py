@@ -10,7 +10,6 @@ One that stays is not even `lost`: its delete would then free disks, addresses a
 """
 
 from collections.abc import Collection
-from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
@@ -18,7 +17,7 @@ from fleet.ledger.nodes import blocks
 from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.task import DEADLINE_SECONDS, Task
+from fleet.model.task import Task
 
 OUTSIDE_CEPH: Final = "Ceph's blocklist does not cover all its disks"
 
@@ -50,9 +49,7 @@ def await_block(db: Database, overdue: Task) -> Task:
     block = blocks.get(db, overdue.node)
     if block is None or not block.is_pending:
         return overdue
-    renewed = replace(overdue, deadline_at=overdue.read_at + DEADLINE_SECONDS * 1_000_000)
-    db.unit(lambda conn: tasks.save_deadline(conn, renewed))
-    return renewed
+    return tasks.renew_deadline(db, overdue)
 
 
 def _has_known_disks(instance: InstanceView) -> bool:

@@ -15,7 +15,7 @@ from fleet.ledger.nodes import neighbours, node_registry, recovery_obstacles
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import tasks
 from fleet.model.copy_deadline import BINDING_DEADLINE
-from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task
+from fleet.model.task import UNSTARTED, Move, MoveState, Task
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.replicas import would_wait
 from fleet.services.base.context import Context
@@ -62,10 +62,8 @@ def renew_deadline(ctx: Context, task: Task) -> Task:
     unfinished = [*task.having(MoveState.MOVING, *UNSTARTED), *steps.retries(task)]
     if not any(move.instance_uuid in replicas for move in unfinished):
         return task
-    deadline_at = task.read_at + DEADLINE_SECONDS * 1_000_000
-    renewed = replace(task, deadline_at=deadline_at, params={**task.params, PARAMETER: sorted(replicas)})
-    ctx.database.unit(lambda conn: tasks.save_deadline(conn, renewed))
-    return renewed
+    with_replicas = replace(task, params={**task.params, PARAMETER: sorted(replicas)})
+    return tasks.renew_deadline(ctx.database, with_replicas)
 
 
 def left_at_home(task: Task) -> list[Move]:
