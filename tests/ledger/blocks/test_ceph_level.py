@@ -204,6 +204,16 @@ def test_guest_of_a_node_that_returns_before_the_block_keeps_running(site):
     assert site.where(site.uuid) == ("running", "a")
 
 
+def test_worker_that_answers_without_a_sample_does_not_strand_the_blocked_guests(site, monkeypatch):
+    site.use(CEPH)
+    fencing = site.lose_node()
+
+    monkeypatch.setattr(evacuate, "worker_answers", lambda _ctx, _node: True)
+
+    assert site.recover(fencing).state == "done"
+    assert site.ceph.addresses() == ADDRESSES["a"]
+
+
 def test_operator_can_test_the_level_but_gets_no_power_cut_from_it(site):
     site.bmc.on("off", "exit 2")
     assert site.request(FenceAction.OFF).state == "failed"

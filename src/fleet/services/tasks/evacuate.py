@@ -167,6 +167,8 @@ def _detach_instances(ctx: Context, task: Task, node: NodeView) -> bool:
 
 def _has_worker_returned(ctx: Context, task: Task, node: NodeView, *, has_detached: bool) -> bool:
     """A worker that returned before the instances became lost may have started them."""
+    if task.is_blocked_only:  # without a sample, the block ends those guests anyway, and nothing else restarts them
+        return False
     # An earlier step may have crashed before its question. A dead node delays the answer, so not every step asks.
     if task.params.get("was_silent") and not has_detached:
         return False

@@ -10,9 +10,9 @@ from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import QueueUnavailable
 from fleet.model.fence_conditions import NodeFindings
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState
-from fleet.model.operation import EvacuationMethod
+from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.task import Move, MoveState, Task
 from fleet.placement.moves.replicas import HELD_BY_SIBLINGS
 from fleet.services.base.context import Context
@@ -37,7 +37,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = Fal
     moves = evacuation.moves
     for move in moves:
         instance = instances.get(ctx.database, move.instance_uuid)
-        if instance is not None and _may_run(ctx, instance):
+        if instance is not None and _may_run(ctx, node, instance):
             if blocked_only and ceph_level.is_unharmed(instance, covered_pools):
                 unharmed.append(f"{move.name} ({move.why})")
                 continue
@@ -66,7 +66,7 @@ def block_suffices(ctx: Context, node: NodeView) -> bool:
     pools = ceph_level.covered_pools(ctx.database, node.name)
     for resident in drains.residents(ctx.database, node.node_id):
         instance = instances.get(ctx.database, resident.uuid)
-        if instance is not None and not ceph_level.is_covered(instance, pools) and _may_run(ctx, instance):
+        if instance is not None and not ceph_level.is_covered(instance, pools) and _may_run(ctx, node, instance):
             return False
     return True
 
@@ -88,8 +88,10 @@ def unmanaged_guests(foreign_vcpus: int | None, failed: Collection[str], differe
     return found + [f"{uuid} (the ledger has no charge for this domain)" for uuid in uncharged]
 
 
-def _may_run(ctx: Context, instance: InstanceView) -> bool:
+def _may_run(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
     """Whether a power cut could hit a guest that someone wants."""
+    if instance.node_id != node.node_id and _awaits_preparation(ctx, node, instance):
+        return False
     if instance.state is InstanceState.STOPPED:  # a start or a move may have got further than the ledger knows
         return any(operation.was_leased for operation in operations.unfinished(ctx.database, instance.uuid))
     if instance.state in {InstanceState.CREATING, InstanceState.ERROR}:
@@ -97,12 +99,24 @@ def _may_run(ctx: Context, instance: InstanceView) -> bool:
     return instance.state not in {InstanceState.DELETING, InstanceState.DELETED}
 
 
+def _awaits_preparation(ctx: Context, destination: NodeView, instance: InstanceView) -> bool:
+    """Whether its migration cannot begin to copy before the destination has reported."""
+    reservation = migration.reservation(ctx.database, instance.uuid)
+    if reservation is None or reservation.holder is None:
+        return False
+    operation = operations.get(ctx.database, reservation.holder)
+    if operation is None or operation.kind is OperationKind.EVACUATE:
+        return False
+    return operation.node_id == destination.node_id and operation.step != MigrationStep.SETTLE
+
+
 def _restarts(ctx: Context, node: NodeView, move: Move) -> bool:
     if move.state is MoveState.WAITING and move.details.get("action") == EvacuationMethod.RESTART:
-        # A guest that was leaving has its room. The evacuation ends that migration, which needs the other node's word.
+        # The guest was leaving, or has just arrived. Only the evacuation ends that migration, with the other node.
         reservation = migration.reservation(ctx.database, move.instance_uuid)
-        if reservation and reservation.source == node.node_id and reservation.shares_all:
-            (destination,) = observed_domains.nodes(ctx.database, [reservation.destination])
-            return destination.state == NodeState.ACTIVE
+        if reservation and reservation.shares_all:
+            other_id = reservation.destination if reservation.source == node.node_id else reservation.source
+            (other,) = observed_domains.nodes(ctx.database, [other_id])
+            return other.state == NodeState.ACTIVE
     keeps_data = move.details.get("action") in {EvacuationMethod.RESTART, EvacuationMethod.CREATE}
     return keeps_data and move.state is MoveState.PLANNED and move.destination is not None
