@@ -13,6 +13,7 @@ SERVERS: Final = ("control", "mariadb", "redis")  # the keys of `runs`; `control
 _ADDRESS: Final = re.compile(r"[\w.:%-]+")
 CEPH: Final = "ceph"  # in place of an agent: the level that blocks the node in Ceph, and cuts no power
 _AGENT: Final = re.compile(r"[\w.+-]+|/[^\x00-\x1f]+")
+_BMC_AGENT: Final = re.compile(r"(.*/)?fence_(alom|amt|drac|idrac|ilo(?!_moonshot)|imm|ipmilan|redfish|rsa|rsb)\w*")
 _OPTION: Final = re.compile(r"[a-z][a-z0-9_-]*")
 _LOGS_SECRETS: Final = "can make the agent log its password"
 _FORBIDDEN: Final = {
@@ -64,6 +65,12 @@ class FenceDevice:
         """Those that cut the power. Each plug is a device: given a list, some agents switch and read only the first."""
         listed = [level for level in ((self,), *self.fallbacks) if level[0].agent != CEPH]
         return tuple(tuple(outlet for device in level for outlet in _one_per_plug(device)) for level in listed)
+
+    @property
+    def depends_on_bmc(self) -> bool:
+        """Whether only a BMC can confirm that the power is off. It is silent once its host has lost power."""
+        levels = self.levels
+        return bool(levels) and all(any(_BMC_AGENT.fullmatch(device.agent) for device in level) for level in levels)
 
     @property
     def ends_with_ceph(self) -> bool:

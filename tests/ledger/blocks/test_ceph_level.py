@@ -7,8 +7,9 @@ import pytest
 
 from fleet.config.fence_file import read_fence_file
 from fleet.ledger.checks import rollback
-from fleet.ledger.nodes import fencings, outages
+from fleet.ledger.nodes import fencings, outages, recovery_obstacles
 from fleet.ledger.records import cluster_config, events
+from fleet.model.fence_devices import parse_devices
 from fleet.model.fencing import FenceAction
 from fleet.model.storage_pools import PoolSample
 from fleet.services.operations.delete import delete_instance
@@ -223,6 +224,19 @@ def test_operator_can_test_the_level_but_gets_no_power_cut_from_it(site):
     site.ceph.cluster = "another"
     assert blocker.OTHER_CLUSTER in site.request(FenceAction.CHECK).reason
     assert site.block().state == "none"
+
+
+def test_ceph_replaces_a_silent_bmc_only_for_guests_in_ceph(site):
+    def bmc_only(fallbacks):
+        devices = parse_devices({"nodes": {"a": {"agent": "fence_ipmilan", "fallbacks": fallbacks}}}, "")
+        Forecaster(site.ctx, devices).store(site.lease)
+        return recovery_obstacles.bmc_only(site.db)
+
+    assert bmc_only([]) == ["a"]
+    assert bmc_only([[CEPH]]) == []
+
+    site.add_guest(**ON_NFS)
+    assert bmc_only([[CEPH]]) == ["a"]
 
 
 def test_forecast_names_the_guests_that_need_a_power_cut(site):

@@ -13,14 +13,16 @@ from fleet.cli import app
 from fleet.client import Client
 from fleet.ledger.backup import history
 from fleet.ledger.db import replication
-from fleet.ledger.nodes import recovery_obstacles
+from fleet.ledger.nodes import node_registry, recovery_obstacles
 from fleet.ledger.records import cluster_config, expiries, reconcilers
 from fleet.model.fence_conditions import FenceReason, FenceRefusal
+from fleet.model.fence_devices import parse_devices
 from fleet.queue import redundancy
 from fleet.services.access.authentication import Caller
 from fleet.services.monitoring import overview
 from fleet.services.monitoring.status import control_plane, survey
 from fleet.services.monitoring.status.report import StatusReader
+from fleet.services.tasks.recovery_forecast import Forecaster
 from tests.support import fleet_setup, placement_setup
 from tests.support.api_client import client_for
 from tests.support.fleet_setup import execute
@@ -173,6 +175,21 @@ def test_fencing_is_no_once_the_hourly_limit_is_reached(db, ctx):
 
     execute(db, fenced, node="c")
     assert "set-config FENCE_MAX_PER_HOUR 3" in problems(ctx)["fencing"]
+
+
+def test_node_with_guests_needs_more_than_its_bmc(db, ctx, lease):
+    def problems_with(*fallbacks):
+        levels = [[{"agent": agent}] for agent in fallbacks]
+        nodes = {"a": {"agent": "fence_ipmilan", "fallbacks": levels}, "b": {"agent": "fence_idrac"}}
+        Forecaster(ctx, parse_devices({"nodes": nodes}, "")).store(lease)
+        return problems(ctx)
+
+    for node in "ab":
+        node_registry.report_worker(db, node, {"version": "1", "evacuates": True, "announces_stop": True})
+
+    assert "guests on a restart only if the BMC answers" in problems_with()["fencing"]
+    assert "add a PDU" in problems_with("/usr/sbin/fence_redfish")["fencing"]
+    assert problems_with("fence_apc") == {}
 
 
 def test_obstacle_of_an_empty_node_matters_only_for_unknown_guests(db, ctx):

@@ -242,6 +242,7 @@ def test_first_turn_stores_what_the_views_read(
 
     stored_elsewhere = {
         Subject.WAITING_REPLICAS,
+        Subject.BMC_ONLY,
         Subject.CERTIFICATES,
         Subject.BACKUP,
         Subject.RECOVERY_OBSTACLES,

@@ -68,9 +68,19 @@ def read(db: Database) -> Obstacles:
     return Obstacles(by_node, age_seconds=stored.age_seconds, waiting_replicas=replicas.body if replicas else {})
 
 
+def bmc_only(db: Database) -> list[str]:
+    """Return the nodes with a running guest that restarts only if their BMC answers."""
+    stored = summaries.get(db, Subject.BMC_ONLY)
+    return list(stored.body["nodes"]) if stored else []
+
+
 def store(
-    conn: Connection, by_node: Mapping[str, FenceRefusal], waiting_replicas: Mapping[str, Sequence[str]] | None = None
+    conn: Connection,
+    by_node: Mapping[str, FenceRefusal],
+    waiting_replicas: Mapping[str, Sequence[str]] | None = None,
+    bmc_only_nodes: Sequence[str] = (),
 ) -> None:
+    summaries.store(conn, Subject.BMC_ONLY, {"nodes": sorted(bmc_only_nodes)})
     summaries.store(conn, Subject.WAITING_REPLICAS, waiting_replicas or {})
     summaries.store(conn, Subject.RECOVERY_OBSTACLES, {node: list(refusal) for node, refusal in by_node.items()})
 

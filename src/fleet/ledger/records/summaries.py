@@ -29,6 +29,7 @@ class Subject(StrEnum):
     BROKEN_CONSTRAINTS = "broken_constraints"
     RECOVERY_OBSTACLES = "recovery_obstacles"
     WAITING_REPLICAS = "waiting_replicas"
+    BMC_ONLY = "bmc_only"
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from fleet.ledger.nodes import recovery_obstacles
+from fleet.ledger.nodes import blocks, recovery_obstacles
 from fleet.ledger.records import leases
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model import fence_conditions
@@ -43,6 +43,7 @@ class Forecaster:
         # Its own cache, because a relief or a waiting create must not wait for the lock of the shared one.
         self._cache = GuestCache(ctx.database, ctx.views, ctx.elapsed)
         self.waiting_replicas: dict[str, list[str]] = {}  # by node, as of the last `find`
+        self._bmc_only_nodes: list[str] = []  # likewise
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
         """Use a separate thread, so that no fencing waits for a forecast."""
@@ -53,14 +54,19 @@ class Forecaster:
             with logged_errors(_log, "recovery_forecast.failed"), suppress(LeaseLost):
                 lease = current_lease()
                 if lease is not None and ctx.configuration().auto_evacuate:
-                    obstacles = self.find()
-                    leases.fenced(ctx.database, lease, recovery_obstacles.store, obstacles, self.waiting_replicas)
+                    self.store(lease)
             pause_seconds = pause_after(time.thread_time() - began)
+
+    def store(self, lease: LeaderLease) -> None:
+        db = self._ctx.database
+        obstacles = self.find()
+        leases.fenced(db, lease, recovery_obstacles.store, obstacles, self.waiting_replicas, self._bmc_only_nodes)
 
     def find(self) -> dict[str, FenceRefusal]:
         """Return the first obstacle of each node that has one."""
         ctx = self._ctx
         self.waiting_replicas = {}
+        self._bmc_only_nodes = []
         found = {}
         candidates = []
         control_hosts = ControlHosts(ctx)
@@ -81,13 +87,18 @@ class Forecaster:
         not_running = recovery_obstacles.not_running_instances(ctx.database)
         external = recovery_obstacles.external_instances(ctx.database)
         unblockable = blocker.unblockable_pools(ctx)
+        ceph_pools = {block.name: block.pools for block in blocks.listing(ctx.database)}
         for node in candidates:
+            device = self._devices[node.name]
+            covered_pools = ceph_pools.get(node.name, ()) if device.ends_with_ceph else ()
             stuck = fence_findings.unmanaged_guests(node.foreign_vcpus, node.failed, node.domain_differences)
             stuck += [f"{instance} (it is external)" for instance in external.get(node.name, ())]
             running = [guest for guest in margins.guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
             bound = _bound_guests(margins.guests_by_node, running, unblockable.get(node.name, ()))
-            if not bound and not self._devices[node.name].levels:
-                bound = _outside_ceph(running, ceph_level.covered_pools(ctx.database, node.name))
+            if not bound and not device.levels:
+                bound = _outside_ceph(running, covered_pools)
+            if device.depends_on_bmc and _outside_ceph(running, covered_pools):
+                self._bmc_only_nodes.append(node.name)
             stranded = [] if bound else without_destination(margins, node.name, running)
             replicas = [guest for guest in stranded if would_wait(margins.destinations(), guest, not_running)]
             if replicas:

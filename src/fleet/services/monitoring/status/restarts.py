@@ -14,6 +14,7 @@ from fleet.services.tasks.steps import listed
 
 FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX
 _SHOW_ALL: Final = "`fleet capacity --all` has the obstacle of each node"
+_ADD_FALLBACK: Final = "add a PDU to `fallbacks` in `sf_fence`, or `ceph` with all disks in Ceph; then run `site.yml`"
 NEXT_STEPS: Final[Mapping[str, str]] = {
     FenceReason.DISABLED: "give each hypervisor an `sf_fence`, set AUTO_EVACUATE, and run `site.yml`",
     FenceReason.UNKNOWN: "wait a minute; if this stays, read `journalctl -u sf-reconciler` on the control hosts",
@@ -82,10 +83,14 @@ def fencing(ctx: Context, survey: Survey) -> Check:
         if others:
             detail += f"; likewise {listed(others)}"
         problems.append(Problem(detail, NEXT_STEPS.get(reason, _SHOW_ALL).format(node=first)))
+    bmc_only = [node for node in recovery_obstacles.bmc_only(ctx.database) if survey.guests_by_node.get(node)]
+    if bmc_only:
+        detail = f"guests on {listed(bmc_only)} restart only if the BMC answers, and a power cut silences it"
+        problems.append(Problem(detail, _ADD_FALLBACK))
     nodes = len(survey.guests_by_node)
     return Check(
         subject="fencing",
-        summary=f"nodes without an obstacle: {nodes - len(hindered)} of {nodes}",
+        summary=f"nodes without an obstacle: {nodes - len({*hindered, *bmc_only})} of {nodes}",
         problems=problems,
         notes=[f"no guest runs on {listed(empty)}; {_SHOW_ALL}"] if empty else [],
     )
