@@ -40,6 +40,12 @@ def test_stalled_skewed_cut_off_and_dead_members_are_named():
             assert max(values("galera_clock_skew_seconds")) < 0.1
             assert needed() == []
 
+            for member in (second, third):
+                member.sql("SET GLOBAL read_only = ON")
+            assert needed() == [first]
+            for member in (second, third):
+                member.sql("SET GLOBAL read_only = OFF")
+
             second.sql("SET GLOBAL init_connect = 'SET timestamp = UNIX_TIMESTAMP() + 60'")
             assert values("galera_clock_skew_seconds") == pytest.approx([0, 60, 0], abs=5)
 

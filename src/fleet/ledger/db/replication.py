@@ -50,6 +50,7 @@ class Member:
     is_paused: bool  # by flow control, whichever member has asked for that
     stalls_cluster: bool  # it has asked
     clock: ClockOffset
+    is_writable: bool = True  # a read-only member votes, but cannot become the writer
 
 
 State = Primary | Replica | Member | None
@@ -101,6 +102,10 @@ def _why_galera_stops(survivors: Mapping[str, Member]) -> str | None:
     size = max(member.cluster_size for member in serving.values())
     if 2 * len(serving) <= size:
         return f"only {len(serving)} of {size} Galera members would serve, which is no majority"
+    if any(member.cluster_size < len(serving) for member in serving.values()):
+        return "the other Galera members do not form one cluster"
+    if not any(member.is_writable for member in serving.values()):
+        return "the other Galera members have `read_only` on, so none could become the writer"
     for address, member in survivors.items():
         if member.stalls_cluster:
             return f"the Galera member {address} cannot keep up, and holds up all writes"
@@ -143,12 +148,14 @@ def _state(url: URL) -> State:
 
 def _member(conn: Connection, status: Mapping[str, str]) -> Member:
     asked_at = time.monotonic()
-    clock_seconds = float(conn.exec_driver_sql("SELECT @@timestamp").scalar_one())
+    row = conn.exec_driver_sql("SELECT @@timestamp AS clock, @@global.read_only AS `read_only`").one()
     answered_at = time.monotonic()
+    clock_seconds = float(row.clock)
     return Member(
         serves=status["wsrep_cluster_status"] == "Primary" and status.get("wsrep_local_state") in _SERVING_STATES,
         cluster_size=int(status["wsrep_cluster_size"]),
         is_paused=status.get("wsrep_flow_control_active") == "true",
         stalls_cluster=status.get("wsrep_flow_control_requested") == "true",
         clock=ClockOffset(clock_seconds - answered_at, clock_seconds - asked_at),
+        is_writable=row.read_only in WRITABLE,
     )

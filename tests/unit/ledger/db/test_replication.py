@@ -10,6 +10,8 @@ OF_THREE = Member(serves=True, cluster_size=3, is_paused=False, stalls_cluster=F
 OF_TWO = replace(OF_THREE, cluster_size=2)
 CUT_OFF = replace(OF_THREE, serves=False, cluster_size=1)
 STALLING = replace(OF_THREE, stalls_cluster=True)
+READ_ONLY = replace(OF_THREE, is_writable=False)
+OWN_CLUSTER = replace(OF_THREE, cluster_size=1)
 WAITING = Primary(waits_for_replica=True)
 FOLLOWING = Replica(applies=True, receives_and_applies=True)
 DETACHED = Replica(applies=True, receives_and_applies=False)
@@ -31,6 +33,8 @@ DETACHED = Replica(applies=True, receives_and_applies=False)
         ([CUT_OFF, OF_TWO, OF_TWO], "bc"),
         ([CUT_OFF, None, None], "abc"),
         ([STALLING, OF_THREE, OF_THREE], "bc"),
+        ([OF_THREE, READ_ONLY, READ_ONLY], "a"),
+        ([OWN_CLUSTER, OF_TWO, OF_TWO], "bc"),
         ([None, *[replace(OF_THREE, cluster_size=4)] * 4], ""),
     ],
 )

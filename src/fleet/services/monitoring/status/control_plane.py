@@ -37,7 +37,7 @@ def database_servers(states: Mapping[str, State]) -> Check:
     unwell = [address for address, state in states.items() if not _is_well(state)]
     if members:
         summary = f"Galera; members that serve: {len(states) - len(unwell)} of {len(states)}"
-        next_step = "run members on three hosts, and name them all in DATABASE_URL"
+        next_step = "run writable members of one cluster on three hosts, and name them all in DATABASE_URL"
     else:
         summary = "one MariaDB server" if len(states) == 1 else f"{len(states)} MariaDB servers"
         next_step = "set `sf_mariadb_mode: galera` for three `mariadb` hosts, and run `convert-to-galera.yml`"
