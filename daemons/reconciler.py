@@ -98,7 +98,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         blocking = partial(blocker.run, context, blocklist, current_lease, daemon.stop)
         threading.Thread(target=blocking, name="blocks", daemon=True).start()
         daemon.notifier.ready()
-        with presence.announced(db, settings.node_name):
+        with presence.announced(db, settings.node_name, is_leader=lambda: leadership.lease is not None):
             while not daemon.stop.is_set():
                 daemon.notifier.alive()
                 reconciler.turn()

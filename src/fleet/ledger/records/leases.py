@@ -21,6 +21,7 @@ TAKE = Sql("""
     WHERE name = :name AND expires_at <= {now}
 """)
 NUMBER = Sql("SELECT number FROM leases WHERE name = :name")
+HOLDER = Sql("SELECT holder FROM leases WHERE name = :name AND expires_at > {now}")
 _OWN = " WHERE name = :name AND holder = :holder AND number = :number"
 RENEW = Sql("UPDATE leases SET expires_at = {now} + :seconds * 1000000" + _OWN)
 DROP = Sql("UPDATE leases SET expires_at = 0" + _OWN)
@@ -49,6 +50,12 @@ def acquire(db: Database, name: str, holder: str, seconds: int) -> LeaderLease |
         return LeaderLease(name, holder, NUMBER.scalar(conn, name=name)) if taken else None
 
     return db.unit(take)
+
+
+def holder_of(db: Database, name: str) -> str | None:
+    """Return None if the lease is free. The answer grants nothing; `check` does."""
+    holder: str | None = HOLDER.scalar(db, name=name)
+    return holder
 
 
 def renew(db: Database, lease: LeaderLease, seconds: int) -> bool:

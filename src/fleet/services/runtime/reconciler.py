@@ -17,6 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import load_history, samples
 from fleet.ledger.records import addresses, leases, watches
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
+from fleet.ledger.records.reconcilers import LEASE_NAME
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.model.recovery_pace import FAST, NORMAL
@@ -27,7 +28,6 @@ from fleet.services.monitoring import expiring, guest_troubles, node_troubles, o
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
-LEASE_NAME: Final = "reconciler"
 LEASE_SECONDS: Final = 15
 URGENT_PAUSE_SECONDS_MAX: Final = 2.0  # after a failover of the database, a recovery may be waiting
 RETENTION_SECONDS: Final = 600.0
@@ -85,7 +85,8 @@ class Leadership:
         if self.lease and not leases.renew(self.database, self.lease, LEASE_SECONDS):
             _log.warning("leadership.lost", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
             self.lease = None
-        if self.lease is None:
+        # The read spares a standby a transaction, which every member of a Galera cluster would flush.
+        if self.lease is None and leases.holder_of(self.database, LEASE_NAME) is None:
             self.lease = leases.acquire(self.database, LEASE_NAME, self.holder, LEASE_SECONDS)
             if self.lease:
                 _log.info("leadership.won", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
