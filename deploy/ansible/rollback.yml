@@ -13,6 +13,7 @@
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
+  roles: [sf_defaults]
   vars:
     sf_histories: "{{ ansible_play_hosts | map('extract', hostvars, ['sf_history', 'stdout']) | map('from_json') }}"
     sf_plan: "{{ dict(ansible_play_hosts | zip(sf_histories)) | sf_rollback_plan(groups.control) }}"
@@ -41,6 +42,24 @@
       ansible.builtin.set_fact:
         sf_undo: "{{ inventory_hostname in sf_plan.undo }}"
       changed_when: sf_undo and ansible_check_mode
+
+    # This needs no database, so sf_check_rollback does not turn it off.
+    - name: Check that the earlier release can run on Galera
+      when: sf_undo and sf_has_galera and sf_uses_database
+      block:
+        - name: Find its ledger format
+          ansible.builtin.find:
+            paths: /opt/sf/venvs/{{ (sf_history.stdout | from_json).earlier }}/lib
+            patterns: r[0-9][0-9][0-9][0-9]_*.py
+            recurse: true
+          register: sf_earlier_revisions
+
+        - name: Check that format
+          ansible.builtin.import_role:
+            name: sf
+            tasks_from: check_writer
+          vars:
+            sf_next_format: "{{ sf_earlier_revisions.files | sf_ledger_format }}"
 
     - name: Check what the fleet uses
       ansible.builtin.include_role:

@@ -43,3 +43,9 @@
     name: sf_keepalived
     tasks_from: preflight
   when: sf_has_api_address
+
+- name: Check that the wheel suits the database
+  ansible.builtin.import_tasks: check_writer.yml
+  vars:
+    sf_next_format: "{{ sf_fleet_wheel | sf_wheel_format }}"
+  when: sf_needs_wheel | default(true) and sf_uses_database

@@ -2,6 +2,8 @@
 
 import hashlib
 import json
+import re
+import zipfile
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,15 @@ def rollback_plan(histories: Mapping[str, Mapping[str, Any]], control: Iterable[
 def ledger_format(revision_files: Iterable[Mapping[str, Any]]) -> str:
     """Return the newest revision among the files that `find` has listed, such as `r0017`; empty without any."""
     return max((Path(file["path"]).name.partition("_")[0] for file in revision_files), default="")
+
+
+def wheel_format(path: str) -> str:
+    """Return the newest revision in a wheel; empty for another file, which the installation refuses."""
+    if not zipfile.is_zipfile(path):
+        return ""
+    with zipfile.ZipFile(path) as wheel:
+        revisions: list[str] = re.findall(r"/migrations/versions/(r\d+)_", "\n".join(wheel.namelist()))
+    return max(revisions, default="")
 
 
 def shown_node(result: Mapping[str, Any]) -> Any:
@@ -51,5 +62,5 @@ def digest(paths: Iterable[str], extra_packages: Iterable[str] = ()) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (rollback_plan, ledger_format, shown_node, addresses, url_host, digest)
+        functions = (rollback_plan, ledger_format, wheel_format, shown_node, addresses, url_host, digest)
         return {f"sf_{function.__name__}": function for function in functions}

@@ -18,6 +18,10 @@ sf_has_galera: >-
 sf_has_tls: "{{ sf_api_tls | bool or sf_has_servers }}"
 sf_has_libvirt: "{{ 'hypervisors' in group_names and sf_manage_hypervisor | bool and sf_manage_services | bool }}"
 
+sf_uses_database: "{{ 'control' in group_names or (sf_node_daemons != [] and not sf_node_tokens | bool) }}"
+# The first ledger format whose release enforces one writer on Galera.
+sf_writer_format: r0026
+
 sf_api_urls: >-
   {% for host in groups.get('control', []) -%}
   {{ 'https' if sf_api_tls | bool else 'http' }}://{{ sf_addresses[host] | sf_url_host }}:{{
