@@ -75,9 +75,21 @@
         sf_audit.stdout == '' or (sf_audit.stdout | from_json).get('unanswered') != {}
         or (sf_audit.stdout | from_json)['items'] | rejectattr('domain_state', 'eq', 'shut_off') | length > 0
 
+    - name: Require that the other Galera members can stand in
+      ansible.builtin.include_role:
+        name: sf_patch
+        tasks_from: stand_in
+      when: sf_has_galera and not ansible_check_mode
+
     - name: Reboot
       ansible.builtin.reboot:
         reboot_timeout: "{{ sf_reboot_seconds | int }}"
+
+    - name: Wait for the host's servers
+      ansible.builtin.include_role:
+        name: sf_patch
+        tasks_from: returned
+      when: sf_has_galera and not ansible_check_mode
 
     - name: Wait until the node works
       ansible.builtin.import_role:

@@ -105,3 +105,10 @@ def test_needrestart_gives_a_reason_to_reboot():
     stubs = "systemctl() { :; }; find() { :; }; grep() { false; }; needrestart() { echo NEEDRESTART-SVC: a.service; }"
 
     assert "needrestart finds outdated code in a.service" in run_script("reboot-reasons.sh", stubs)[1]
+
+
+@pytest.mark.parametrize(("state", "code"), [("Synced", 0), ("Donor/Desynced", 1), ("Initialized", 1)])
+def test_galera_member_stands_in_only_if_synced(state, code):
+    stubs = f"mariadb() {{ case $2 in *wsrep_on) echo 1;; *state_comment*) echo {state};; esac; }}"
+
+    assert run_script("check-stores.sh", stubs, "mariadb")[0] == code

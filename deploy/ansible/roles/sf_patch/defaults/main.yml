@@ -7,7 +7,9 @@ sf_patch_stop_unmovable: false
 sf_patch_shutdown_seconds: 0
 # How long a restarted guest runs before one of its siblings is stopped. "": fleet's default.
 sf_patch_settle_seconds: ""
-sf_patch_ignore_reserve: false
+# While one of three Galera members is away, the loss of another stops the database, so no recovery could use a reserve.
+sf_patch_ignore_reserve: >-
+  {{ sf_has_galera and groups.mariadb | length == 3 and groups.get('hypervisors', []) is subset(groups.mariadb) }}
 sf_patch_ignore_down_siblings: false
 
 # apt-get's command: upgrade, or dist-upgrade, which may also remove packages.

@@ -10,9 +10,7 @@
   when: sf_patch_is_primary
 
 - name: Require that the other servers can stand in
-  ansible.builtin.import_tasks: stores.yml
-  vars:
-    sf_patch_checked_hosts: "{{ sf_patch_store_hosts | difference([inventory_hostname]) }}"
+  ansible.builtin.import_tasks: stand_in.yml
 
 - name: Note the boot id
   ansible.builtin.command:
@@ -29,21 +27,8 @@
 - name: Reboot if needed
   ansible.builtin.import_tasks: reboot.yml
 
-- name: Check the host's own servers
-  ansible.builtin.import_tasks: stores.yml
-  vars:
-    sf_patch_checked_hosts: ["{{ inventory_hostname }}"]
-
-- name: Wait until the API reads the ledger again
-  ansible.builtin.command:
-    argv: "{{ sf_fleet + ['namespace', 'list'] }}"
-  delegate_to: "{{ inventory_hostname if 'control' in group_names else sf_control_host }}"
-  register: sf_patch_api
-  changed_when: false
-  until: sf_patch_api is not failed
-  retries: "{{ sf_health_seconds | int // 5 }}"
-  delay: 3
-  when: inventory_hostname in sf_patch_server_hosts
+- name: Wait for the host's servers
+  ansible.builtin.import_tasks: returned.yml
 
 - name: Wait until the daemons work
   ansible.builtin.include_role:

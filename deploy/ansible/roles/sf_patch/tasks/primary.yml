@@ -7,4 +7,4 @@
   register: sf_patch_database
   changed_when: false
   check_mode: false
-  when: "'mariadb' in group_names or 'database_nodes' in group_names"
+  when: not sf_patch_is_member and ('mariadb' in group_names or 'database_nodes' in group_names)

@@ -24,6 +24,10 @@
       ansible.builtin.debug:
         msg: "{{ sf_patch_reasons.stdout_lines or ['sf_patch_reboot is always'] }}"
 
+    # The upgrade can take an hour, and can restart this host's servers.
+    - name: Require that the other servers can still stand in
+      ansible.builtin.import_tasks: stand_in.yml
+
     # A node that was skipped during the upgrade may have guests again.
     - name: Require that the node is still ready
       ansible.builtin.command:

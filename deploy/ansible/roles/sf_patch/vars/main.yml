@@ -7,6 +7,7 @@ sf_patch_tasks_file: "{{ [inventory_dir, sf_patch_tasks | expanduser] | path_joi
 sf_patch_health_check_file: "{{ [inventory_dir, sf_patch_health_check | expanduser] | path_join }}"
 sf_patch_store_hosts: "{{ groups.get('mariadb', []) | union(groups.get('redis', [])) }}"
 sf_patch_server_hosts: "{{ sf_patch_store_hosts + groups.get('control', []) + groups.get('database_nodes', []) }}"
+sf_patch_is_member: "{{ sf_has_galera and 'mariadb' in group_names }}"
 sf_patch_is_primary: "{{ sf_patch_database.stdout | default('') == 'primary' }}"
 sf_patch_show: "{{ sf_fleet + ['--json', 'maintenance', 'show'] }}"
 sf_patch_continues: "{{ sf_patch_earlier.rc == 0 and sf_patch_earlier.stdout | from_json | sf_next_step != 'end' }}"
