@@ -107,9 +107,9 @@ def test_prometheus_scrapes_the_api(site):
     assert json.loads(ready)["database"] == "ok"
 
 
-def test_checklist_adds_failover_to_the_fleet_of_the_guide(site):
-    [inventory] = blocks("checklist.md", "2. Write the inventory")
-    [apply] = blocks("checklist.md", "3. Apply it")
+def test_separate_hosts_add_failover_to_the_fleet_of_the_guide(site):
+    [inventory] = blocks("separate-hosts.md", "2. Write the inventory")
+    [apply] = blocks("separate-hosts.md", "3. Apply it")
     shell(site, "fleet namespace create from-before")
     # As the page says for hypervisors without a spare interface.
     follow(site, inventory.replace("    sf_bridges: {br0: eno2}\n", "").replace("lan=bridge:br0,", ""))
@@ -123,7 +123,7 @@ def test_checklist_adds_failover_to_the_fleet_of_the_guide(site):
     site.hosts["c1"].run("systemctl start sf-api")
 
 
-def test_all_hosts_of_the_checklist_are_patched(site):
+def test_all_five_hosts_are_patched(site):
     _, patch, _ = blocks("patching.md", "Patch and reboot all hosts")
     [promote] = blocks("failover.md", "Promote a replica")
     [patch_primary] = blocks("patching.md", "Patch the hosts that were left out")
