@@ -6,6 +6,7 @@
 import argparse
 import contextlib
 import json
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -20,7 +21,7 @@ REFERENCE = {"c1": 12, "h1": 12, "h2": 12}
 SHARED_FOLDER = "/mnt/shared"  # the same folder on all hosts, in the place of NFS
 
 CREATE = """
-cd "$1"; name=$2 address=$3 image=$4 sitecustomize=$5
+cd "$1"; name=$2 image=$3 sitecustomize=$4
 mkdir -p $name/upper $name/work $name/root
 mount -t overlay overlay -o "volatile,lowerdir=$image,upperdir=$name/upper,workdir=$name/work" $name/root
 install -D -m 600 key.pub $name/root/root/.ssh/authorized_keys
@@ -29,8 +30,12 @@ cp "$sitecustomize" $name/root/etc/python3.*/sitecustomize.py
 cp hosts $name/root/etc/hosts
 echo $name > $name/root/etc/hostname
 tr -d - < /proc/sys/kernel/random/uuid > $name/root/etc/machine-id
+"""
+CONNECT = """
+name=$1 address=$2
+mac=$(printf 02:00:00:00:00:%02x ${address##*.})
 ip netns add $name
-ip link add name $name up master site type veth peer name eth0 netns $name
+ip link add name $name up master site type veth peer name eth0 address $mac netns $name
 ip -n $name address add $address/24 dev eth0
 ip -n $name link set lo up
 ip -n $name link set eth0 up
@@ -45,6 +50,12 @@ while boot=$(date +%s%N); (
     exec "$@"
 ); [ $? = 133 ]; do :; done
 """
+OFFER_PACKAGES = f"""
+echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast
+cd /root/debs
+{images.INDEX} >> /srv/packages/Packages
+mv *.deb /srv/packages
+"""
 
 
 class ContainerHost:
@@ -57,9 +68,11 @@ class ContainerHost:
 
     def create(self, root: Path) -> None:
         """Give the host its network, and a writable layer on top of `root`."""
-        self.site.run(
-            "sh", "-ec", CREATE, "sh", self.site.folder, self.name, self.address, root, bytecode_cache.__file__
-        )
+        self.site.run("sh", "-ec", CREATE, "sh", self.site.folder, self.name, root, bytecode_cache.__file__)
+        self.connect()
+
+    def connect(self) -> None:
+        self.site.run("sh", "-ec", CONNECT, "sh", self.name, self.address)
 
     def start(self) -> None:
         folder = self.site.folder / self.name
@@ -78,6 +91,7 @@ class ContainerHost:
         with (folder / "console.log").open("a") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.site.processes.append(self.process)
+        (folder / "pid").write_text(str(self.process.pid))  # another process may use kept hosts
 
     def wait_for_boot(self) -> None:
         def booted() -> bool:
@@ -88,7 +102,8 @@ class ContainerHost:
 
     @property
     def init(self) -> int | None:
-        return descendant(self.process.pid, 3)  # nsenter, sh, systemd-nspawn, systemd
+        pid = int((self.site.folder / self.name / "pid").read_text())
+        return descendant(pid, 3)  # nsenter, sh, systemd-nspawn, systemd
 
     def path(self, name: str) -> Path:
         return Path(f"/proc/{self.init}/root{name}")
@@ -96,6 +111,11 @@ class ContainerHost:
     def run(self, script: str, *, check: bool = True, stdin: str = "") -> str:
         """Run a script as root, also while the host is disconnected."""
         return run("nsenter", f"--target={self.init}", "--all", *CLEAN, "bash", "-ec", script, check=check, stdin=stdin)
+
+    def offer(self, packages: Path) -> None:
+        """Add a folder of `images.further_packages` to the host's repository."""
+        shutil.copytree(packages, self.path("/root/debs"), dirs_exist_ok=True)
+        self.run(OFFER_PACKAGES)
 
     def unit(self, name: str, prop: str) -> str:
         return self.run(f"systemctl show --value --property={prop} {name}")

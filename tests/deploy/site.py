@@ -5,12 +5,12 @@ removes its processes, mounts and links when the process that started it ends.
 """
 
 import contextlib
-import secrets
 import shlex
 import subprocess
 import sys
 import tempfile
 import time
+import zlib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,7 @@ from tests.deploy.roots import CALLBACKS, PLAYBOOKS, Run
 from tests.provision import IP, SSH, required
 
 CGROUPS = Path("/sys/fs/cgroup")
-# The control plane of docs/operator/checklist.md, which the soak test of high availability installs.
+# The control plane of docs/operator/separate-hosts.md, which the soak test of high availability installs.
 FAILOVER_GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3"}
 
 CONTROLLER = """
@@ -71,7 +71,7 @@ class PrivateNetwork:
         self.enter = (str(folder / "enter"),)
         """Runs its arguments on the Ansible controller, in deploy/ansible."""
         hierarchies = [CGROUPS] if (CGROUPS / "cgroup.procs").exists() else [CGROUPS / "unified", CGROUPS / "systemd"]
-        group = f"fleet-site-{secrets.token_hex(4)}"
+        group = f"fleet-site-{zlib.crc32(bytes(folder)):08x}"  # another process finds it from the folder
         self.cgroups = [hierarchy / group for hierarchy in hierarchies]
         self.processes: list[subprocess.Popen[bytes]] = []
 

@@ -35,12 +35,6 @@ VALUES = {
     "sf_node_storage_pools": {"nfs": f"{SHARED_FOLDER}@nfs-1"},
     "sf_pools_on_any_file_system": ["nfs"],
 }
-OFFER_PACKAGES = f"""
-echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast
-cd /root/debs
-{images.INDEX} >> /srv/packages/Packages
-mv *.deb /srv/packages
-"""
 GUEST = "--image tiny --memory 128M --disk 1G --ssh-key /root/.ssh/authorized_keys"
 DISKS = {"root": "disk", "data": "data.data"}  # with the ends of their images' names
 CONFIGURATION = "find /etc/sf /etc/ceph /etc/libvirt/secrets -type f | sort | xargs sha256sum"
@@ -137,8 +131,7 @@ def start_guest_on_shared_folder(site):
 def prepare_hosts(site):
     for host in site.network.hosts.values():
         shutil.copy(site.network.folder / "key", host.path("/root"))
-        shutil.copytree(client_packages(host.release), host.path("/root/debs"))
-        host.run(OFFER_PACKAGES)
+        host.offer(client_packages(host.release))
 
 
 def connect_cluster(site):

@@ -15,6 +15,7 @@ while [ -e /run/write ] && [ $number -lt {most} ]; do
     done
     number=$((number + 1))
     echo $number >/run/next && mv /run/next /run/written
+    {pause}
 done
 touch /run/ended
 """
@@ -27,10 +28,11 @@ class NumberedBlocks:
         self._run = run
         self._paths = [ROOT_FILE, *(f"/dev/disk/by-id/virtio-{name}" for name in data_disks)]
 
-    def start(self, first: int = 0) -> None:
+    def start(self, first: int = 0, *, pause_seconds: float = 0) -> None:
         self._run(f"[ -e {ROOT_FILE} ] || dd if=/dev/zero of={ROOT_FILE} bs=512k count={BLOCKS_MAX // 1024}; sync")
         self._run(f"rm -f /run/ended; touch /run/write; echo {first} >/run/written")
-        writer = WRITER.format(first=first, most=BLOCKS_MAX, paths=" ".join(self._paths))
+        pause = f"sleep {pause_seconds}" if pause_seconds else ""
+        writer = WRITER.format(first=first, pause=pause, most=BLOCKS_MAX, paths=" ".join(self._paths))
         self._run(f"(trap '' HUP; {writer}) </dev/null >/dev/null 2>&1 &")
         self.advance()
 

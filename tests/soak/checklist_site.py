@@ -1,0 +1,121 @@
+"""Installs docs/operator/checklist.md on three container hosts, with Ceph and the BMCs beside them.
+
+`python -m tests.soak.checklist_site` keeps such hosts up until SIGINT or SIGTERM, and prints how to test on them.
+"""
+
+import contextlib
+import ctypes
+import json
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import yaml
+
+from tests.deploy import images
+from tests.deploy.container_hosts import REFERENCE, ContainerHost, boot
+from tests.deploy.site import PrivateNetwork
+from tests.deploy.site_ceph import ceph_of
+from tests.deploy.site_power import Power
+from tests.soak.runbooks import blocks
+from tests.support.bmc import PASSWORD
+
+PAGE = "checklist.md"
+KEPT_VARIABLE = "FLEET_TEST_KEPT_SITE"
+PACKAGES = "ceph-common qemu-block-extra fence-agents ipmitool snmp"
+# The hosts share this machine, and have neither KVM, a spare interface nor a package index.
+SMALL_HOSTS = {
+    "sf_fleet_find_links": "/srv/wheels",
+    "sf_api_workers": 1,
+    "sf_node_cpu_reservation_threads": 0,
+    "sf_node_disk_reservation_gb": 0,
+    "sf_bridges": {},
+    "sf_node_networks": "default=user",
+}
+SETTINGS = {"CPU_MODEL": "qemu64", "SCHEDULER_TARGET_LOAD": 0, "FENCE_MAX_PER_HOUR": 100}
+CLONE_NEWNET = 0x40000000
+
+
+@contextlib.contextmanager
+def prepared_machines() -> Iterator[PrivateNetwork]:
+    """Step 1 of the page. The hosts share no folder for snapshots."""
+    with boot() as site, ceph_of(site, in_memory=True) as ceph:
+        site.inventory = site.folder / "fleet-site"
+        (site.inventory / "secrets").mkdir(parents=True)
+        (site.inventory / "secrets/bmc.password").write_text(PASSWORD)
+        (site.folder / "network").symlink_to(f"/proc/{site.processes[0].pid}/ns/net")
+        for name in ("vmlinuz", "initramfs"):
+            shutil.copy(ceph.packages / name, site.folder)
+        for host in site.hosts.values():
+            host.offer(images.further_packages(host.release, PACKAGES))
+            host.run("apt-get update -qq && apt-get install -qq --no-install-recommends nftables")  # for partitions
+            shutil.copy(site.folder / "key", host.path("/root"))
+            Power(host).start_bmc()
+        create_users, _ = blocks("ceph.md", "Connect the cluster")
+        shell(site, f"cd ~/fleet-site/secrets\n{create_users}")
+        yield site
+
+
+def kept_site(folder: Path) -> PrivateNetwork:
+    site = PrivateNetwork(folder, REFERENCE)
+    site.inventory = folder / "fleet-site"
+    site.hosts = {name: ContainerHost(site, name, release) for name, release in REFERENCE.items()}
+    return site
+
+
+def shell(site: PrivateNetwork, script: str) -> str:
+    """Run a script on the operator's workstation, which is also that of Ceph's admin."""
+    prelude = """
+        export PATH=~/ceph/bin:$PATH CEPH_CONF=~/ceph/admin.conf
+        export FLEET_CA_FILE=~/fleet-site/secrets/ca.pem FLEET_KEY_FILE=~/fleet-site/secrets/admin.key
+        export ANSIBLE_LOG_PATH=~/ansible.log
+    """
+    return site.run("bash", "-ec", prelude + script)
+
+
+def write_inventory(site: PrivateNetwork) -> None:
+    images.build_wheel(site.inventory)
+    [write] = blocks(PAGE, "2. Write the inventory")
+    shell(site, write)
+    inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
+    settings = inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS
+    fence = inventory["hypervisors"]["vars"]["sf_fence"]
+    fence["options"]["cipher"] = 3  # ipmi_sim does not say which ciphers it has
+    (site.inventory / "group_vars").mkdir(exist_ok=True)
+    values = SMALL_HOSTS | {"sf_cluster_config": settings, "sf_fence": fence}
+    (site.inventory / "group_vars/hypervisors.json").write_text(json.dumps(values))
+
+
+def install(site: PrivateNetwork) -> None:
+    write_inventory(site)
+    convert, _ = blocks(PAGE, "3. Apply it")
+    apply = convert.replace("convert-to-galera.yml", "site.yml")  # as the page says for empty machines
+    [check] = blocks(PAGE, "4. Check it")
+    log_in = '(umask 077; ssh c1 cat /var/lib/sf/admin.key > "$FLEET_KEY_FILE")'
+    shell(site, f"{apply}\n{log_in}\n{check}")
+
+
+@contextlib.contextmanager
+def inside(site: PrivateNetwork) -> Iterator[None]:
+    """Move this thread, and the threads that it starts, into the site's network."""
+    libc = ctypes.CDLL(None)  # os.setns needs Python 3.12
+    with Path("/proc/thread-self/ns/net").open() as outer, (site.folder / "network").open() as inner:
+        entered = libc.setns(inner.fileno(), CLONE_NEWNET)
+        assert entered == 0, "cannot enter the site's network"
+        try:
+            yield
+        finally:
+            libc.setns(outer.fileno(), CLONE_NEWNET)
+
+
+def main() -> None:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with contextlib.suppress(KeyboardInterrupt), prepared_machines() as site:
+        print(f"{KEPT_VARIABLE}={site.folder} ./dev soak -n0 -s tests/soak/test_three_hosts.py")
+        print(f"{site.enter[0]} ssh HOST", flush=True)
+        signal.pause()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,288 @@
+"""Any one of the checklist's three hosts may die. With -s, the tests print their times.
+
+Each test begins and ends with a whole fleet. `checklist_site.py` says how to run them on kept hosts.
+"""
+
+import contextlib
+import itertools
+import os
+import re
+import secrets
+import statistics
+import threading
+import time
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from fleet.client.errors import ClientError
+from tests.deploy.site import wait_until
+from tests.deploy.site_power import Power
+from tests.soak import checklist_site
+from tests.soak.three_hosts import FLOATING_ADDRESS, SMALL_GUEST, ThreeHosts
+
+pytestmark = pytest.mark.timeout(3600)
+
+GUESTS_SECONDS_MAX = 90
+CREATES_SECONDS_MAX = 30
+LOAD_SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "1800"))
+PARTITION = """
+table inet partition {{
+    chain input {{ type filter hook input priority 0; ip saddr {{ {peers} }} drop; }}
+    chain output {{ type filter hook output priority 0; ip daddr {{ {peers} }} drop; }}
+}}
+"""
+
+
+class Outage(NamedTuple):
+    creates_seconds: float
+    guests_seconds: float
+
+
+@pytest.fixture(scope="module")
+def site():
+    kept = os.environ.get(checklist_site.KEPT_VARIABLE)
+    with contextlib.ExitStack() as stack:
+        site = checklist_site.kept_site(Path(kept)) if kept else stack.enter_context(checklist_site.prepared_machines())
+        if not (site.inventory / "secrets/admin.key").exists():
+            checklist_site.install(site)
+        yield site
+
+
+@pytest.fixture
+def fleet(site):
+    fleet = ThreeHosts(site)
+    with checklist_site.inside(site), fleet.api:
+        fleet.return_to_service()
+        fleet.start_guests()
+        yield fleet
+        fleet.command("ctl verify-ledger")
+
+
+def guests_on(host):
+    """Return the uuids of the host's QEMU processes, as this machine's kernel lists them."""
+    uuids = set()
+    for folder, _, _ in os.walk(host.cgroups[0]):
+        with contextlib.suppress(OSError):  # the group or its process has ended
+            for pid in Path(folder, "cgroup.procs").read_text().split():
+                uuids.update(
+                    re.findall(r"^[^\0]*qemu-system.*\0guest=([\w-]+)", Path(f"/proc/{pid}/cmdline").read_text())
+                )
+    return uuids
+
+
+def is_blocked(host):
+    return f"{host.address}:0/32" in checklist_site.shell(host.site, "ceph osd blocklist ls")
+
+
+@contextlib.contextmanager
+def single_writers(fleet):
+    """Fail if a guest has a QEMU on two hosts that Ceph both lets write."""
+    ended = threading.Event()
+
+    def watch():
+        seen = set()
+        while not ended.wait(0.25):
+            hosts_of_guest = defaultdict(list)
+            for host in fleet.hosts:
+                for uuid in guests_on(host):
+                    hosts_of_guest[uuid].append(host)
+            seen.update(hosts_of_guest)
+            for uuid, hosts in hosts_of_guest.items():
+                if len(hosts) > 1:
+                    writers = [host.name for host in hosts if not is_blocked(host) and uuid in guests_on(host)]
+                    assert len(writers) <= 1, f"{uuid} runs on {writers}"
+        assert seen >= {guest.uuid for guest in fleet.guests}
+
+    with ThreadPoolExecutor() as pool:
+        watching = pool.submit(watch)
+        try:
+            yield
+        finally:
+            ended.set()
+        watching.result()
+
+
+def create_at_floating_address(fleet):
+    """Repeat one create until the API accepts it, and return that answer."""
+    name = f"new-{secrets.token_hex(4)}"
+    accepted = []
+
+    def is_accepted():
+        with contextlib.suppress(ClientError), fleet.client(FLOATING_ADDRESS, timeout=3, retries=False) as client:
+            accepted.append(client.instances.create(name, idempotency_key=name, **SMALL_GUEST))
+        return accepted
+
+    wait_until(is_accepted, "a create succeeds")
+    return accepted[0]
+
+
+def await_guests(fleet, hosts):
+    """Wait until all guests run on these hosts, by the kernel's word and by the ledger's."""
+    uuids = {guest.uuid for guest in fleet.guests}
+    names = {host.name for host in hosts}
+    wait_until(lambda: uuids <= set().union(*map(guests_on, hosts)), "each guest has a QEMU")
+    with fleet.client(*(host.address for host in hosts)) as client:
+
+        def are_running():
+            return uuids <= {found.uuid for found in client.instances.list(state="running") if found.node in names}
+
+        wait_until(are_running, "the guests are running")
+
+
+def assert_blocks_survived(fleet, synced):
+    for guest, count in zip(fleet.guests, synced, strict=True):
+        guest.find()
+        assert not guest.is_writing()
+        assert guest.blocks.moment() >= count > 0
+        guest.keep_writing()
+
+
+def lose(fleet, host, fault, *, action):
+    """Let a host that has every role suffer a fault, and bring it back. `action` is that of the expected fencing."""
+    fleet.concentrate_on(host)
+    earlier = fleet.fencings()
+    with single_writers(fleet):
+        synced = fleet.synced_blocks()
+        began = time.monotonic()
+        with fault(fleet, host):
+            created = create_at_floating_address(fleet)
+            creates_seconds = time.monotonic() - began
+            await_guests(fleet, fleet.others(host))
+            outage = Outage(round(creates_seconds, 1), round(time.monotonic() - began, 1))
+            print(f"\n{fault.__name__} of {host.name}: {outage}, load {os.getloadavg()[0]:.1f}", flush=True)
+
+            assert_blocks_survived(fleet, synced)
+            # The dead host may have got this create, before it was missing.
+            wait_until(lambda: fleet.api.instances.get(created.uuid).state == "running", "the new guest runs")
+            fleet.api.instances.delete(created.uuid).wait()
+            [holder] = fleet.address_holders()
+            assert holder is not host
+            assert fleet.command("status >&2 || echo $?") == "1"
+            wait_until(lambda: not guests_on(host), "the old QEMU processes end")
+        fleet.return_to_service()
+    fencings = [fencing for fencing in fleet.fencings() if fencing not in earlier]
+    assert {fencing["node"] for fencing in fencings} == {host.name}
+    assert [fencing["action"] for fencing in fencings if fencing["state"] == "done"] == [action]
+    assert not is_blocked(host)
+    assert all(guest.is_writing() for guest in fleet.guests)
+    return outage
+
+
+@contextlib.contextmanager
+def power_cut(_fleet, host):
+    Power(host).cut()
+    yield
+
+
+@contextlib.contextmanager
+def power_cut_with_silent_bmc(fleet, host):
+    with Power(host).silent_bmc(), power_cut(fleet, host):
+        yield
+
+
+@contextlib.contextmanager
+def partition(fleet, host):
+    """Both sides still reach Ceph, the clients and all BMCs."""
+    peers = ", ".join(other.address for other in fleet.others(host))
+    host.run("nft --file -", stdin=PARTITION.format(peers=peers))
+    try:
+        yield
+    finally:
+        if Power(host).is_on():
+            host.run("nft delete table inet partition")
+
+
+@contextlib.contextmanager
+def partition_with_silent_bmc(fleet, host):
+    with Power(host).silent_bmc(), partition(fleet, host):
+        yield
+
+
+def test_floating_address_and_admin_shell_outlive_an_api(fleet):
+    [holder] = fleet.address_holders()
+    assert f" src {holder.address} " in holder.run("ip route get 192.0.2.1")  # towards Ceph
+
+    holder.run("systemctl stop sf-api")
+    try:
+        wait_until(lambda: fleet.address_holders() not in ([], [holder]), "the address moves", 30)
+        with fleet.client(FLOATING_ADDRESS) as client:
+            assert len(client.nodes.list()) == 3
+        assert "system" in holder.run(". /etc/sf/admin.sh; fleet namespace list")
+        assert holder.run("/opt/sf/sf-deploy fleet namespace list || echo unhealthy") == "unhealthy"
+    finally:
+        holder.run("systemctl start sf-api")
+
+
+@pytest.mark.parametrize(
+    ("name", "fault", "action"),
+    [
+        ("c1", power_cut, "off"),
+        ("h1", power_cut_with_silent_bmc, "block"),
+        ("h2", partition, "off"),
+        ("c1", partition_with_silent_bmc, "block"),
+    ],
+)
+def test_guests_of_a_lost_host_restart_with_their_blocks(fleet, name, fault, action):
+    lose(fleet, fleet.site.hosts[name], fault, action=action)
+
+
+def test_fleet_returns_after_a_power_cut_of_all_hosts(fleet):
+    for guest, host in zip(fleet.guests, fleet.hosts, strict=True):
+        guest.move_to(host)
+    fencings = fleet.fencings()
+    powers = [Power(host) for host in fleet.hosts]
+
+    with single_writers(fleet), ThreadPoolExecutor() as pool:
+        last_write = fleet.api.namespaces.create(f"last-{secrets.token_hex(4)}")
+        synced = fleet.synced_blocks()
+        list(pool.map(Power.cut, powers))
+        began = time.monotonic()
+        for power in powers:
+            power.restore()
+        await_guests(fleet, fleet.hosts)
+        print(f"\nthe guests run {time.monotonic() - began:.0f} s after the power has returned", flush=True)
+        assert_blocks_survived(fleet, synced)
+        fleet.await_redundancy()
+
+    assert last_write.name in [namespace.name for namespace in fleet.api.namespaces.list()]
+    assert fleet.fencings() == fencings
+    assert len(fleet.address_holders()) == 1
+
+
+def test_median_of_five_power_cuts_meets_the_goals(fleet):
+    in_turn = itertools.islice(itertools.cycle(fleet.hosts), 5)
+
+    outages = [lose(fleet, host, power_cut, action="off") for host in in_turn]
+
+    assert statistics.median(outage.guests_seconds for outage in outages) <= GUESTS_SECONDS_MAX, outages
+    assert statistics.median(outage.creates_seconds for outage in outages) <= CREATES_SECONDS_MAX, outages
+
+
+def test_creates_and_migrations_fence_nothing(fleet):
+    fencings = fleet.fencings()
+    end = time.monotonic() + LOAD_SECONDS
+
+    def create_and_delete():
+        count = 0
+        while time.monotonic() < end:
+            created = fleet.api.instances.create(f"load-{count}", **SMALL_GUEST).wait()
+            fleet.api.instances.delete(created).wait()
+            count += 1
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        creates = pool.submit(create_and_delete)
+        migrations = 0
+        while time.monotonic() < end and not creates.done():
+            guest = fleet.guests[migrations % len(fleet.guests)]
+            guest.move_to(fleet.hosts[fleet.hosts.index(guest.host) - 1])
+            migrations += 1
+        print(f"\n{creates.result()} creates and {migrations} migrations in {LOAD_SECONDS} s", flush=True)
+
+    assert fleet.fencings() == fencings
+    for guest in fleet.guests:
+        assert guest.blocks.stop() == guest.blocks.moment()
