@@ -161,7 +161,8 @@ def lose(fleet, host, fault, *, action):
             fleet.api.instances.delete(created.uuid).wait()
             [holder] = fleet.address_holders()
             assert holder is not host
-            assert fleet.command("status >&2 || echo $?") == "1"
+            status = holder.run(". /etc/sf/admin.sh; fleet status || echo exit $?").splitlines()
+            assert (status[0], status[-1]) == ("Could I lose a host now? No.", "exit 1")
             wait_until(lambda: not guests_on(host), "the old QEMU processes end")
         fleet.return_to_service()
     fencings = [fencing for fencing in fleet.fencings() if fencing not in earlier]

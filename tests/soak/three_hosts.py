@@ -106,6 +106,7 @@ class ThreeHosts:
         for node in self.api.nodes.list():
             if node.scheduling == "cordoned":
                 self.api.nodes.uncordon(node.name)
+        wait_until(lambda: not self.api.nodes.blocks(), "fleet lifts its blocks", pause_seconds=2)
         self.await_redundancy()
 
     def await_redundancy(self) -> None:
