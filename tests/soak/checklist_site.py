@@ -5,6 +5,7 @@
 
 import contextlib
 import ctypes
+import functools
 import json
 import shutil
 import signal
@@ -57,6 +58,7 @@ def prepared_machines() -> Iterator[PrivateNetwork]:
         yield site
 
 
+@functools.cache  # a host that a test has switched on outlives the run, and its Popen would warn when it is collected
 def kept_site(folder: Path) -> PrivateNetwork:
     site = PrivateNetwork(folder, REFERENCE)
     site.inventory = folder / "fleet-site"
