@@ -291,6 +291,24 @@ def test_failed_probe_sets_error_and_three_good_probes_recover(db: Database) -> 
     assert changes == ["n"] * 3, "created to active, active to error, error to active"
 
 
+def test_silence_does_not_replace_the_good_probes(db: Database) -> None:
+    node_id = fleet_setup.node(db, "n", cpus=8, healthy=False)
+
+    def state_after(**sample: object) -> str:
+        fleet_setup.publish(db, "n", cpus=8, **sample)
+        fleet_setup.assert_exact(db)
+        return fleet_setup.row(db, node_id)["state"]
+
+    assert state_after(healthy=True, age=500) == "error"
+    assert samples.mark_missing(db, 120) == ["n"]
+    assert state_after(healthy=True, age=500) == "missing"
+    assert [state_after(healthy=True) for _ in range(3)] == ["error", "error", "active"]
+
+    assert state_after(healthy=True, age=500) == "active"
+    assert samples.mark_missing(db, 120) == ["n"]
+    assert state_after(healthy=True) == "active"
+
+
 def test_publish_never_undoes_cordon_or_drain(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     for scheduling in ("cordoned", "draining"):

@@ -65,7 +65,7 @@ table(
     column("gpu_kind", String(128), ""),
     column("state", String(16), "created"),
     column("scheduling", String(16), "enabled"),
-    column("good_probes", Integer, "0"),  # successful write probes since the last failed one
+    column("good_probes", Integer, "0"),  # successful write probes since the last failed one, or `SILENT_IN_ERROR`
     column("token_hash", String(255), ""),
     column("registered_at", Moment),
     column("updated_at", Moment, index=True),

@@ -45,6 +45,7 @@ RESERVATION_CLAMPED = "reservation clamped"
 # If one of these collectors fails, the foreign use of its dimensions is unknown.
 FOREIGN_COLLECTORS = {"domains": ("cpus", "memory_mb", "disk_gb"), "disk_foreign": ("disk_gb",)}
 AWAITS_COMPARISON = "node waits for a comparison of its domains"
+SILENT_IN_ERROR = -1  # the `good_probes` of a node that has gone from `error` to `missing`
 _log = get_logger(__name__)
 
 _NODE = "id, name, state, scheduling, max_instances, good_probes, backend, registered_at"
@@ -213,11 +214,14 @@ def _next_state(node: Record, sample: SampleIn, config: ClusterConfig) -> tuple[
     """Return the node's state after a sample, and its count of successful probes since an error."""
     # A sample that is stale on arrival would make a missing node flap.
     if node["state"] == NodeState.MISSING and sample.age_seconds >= config.node_metrics_max_age_seconds:
-        return NodeState.MISSING, 0
+        return NodeState.MISSING, node["good_probes"]
     if sample.healthy is False:
         return NodeState.ERROR, 0
-    good_probes = node["good_probes"] + bool(sample.healthy)
-    if node["state"] == NodeState.ERROR and good_probes < GOOD_PROBES_TO_RECOVER:
+    was_in_error = node["state"] == NodeState.ERROR or node["good_probes"] == SILENT_IN_ERROR
+    good_probes = max(node["good_probes"], 0)
+    if sample.healthy:
+        good_probes += 1
+    if was_in_error and good_probes < GOOD_PROBES_TO_RECOVER:
         return NodeState.ERROR, good_probes
     return NodeState.ACTIVE, 0
 
@@ -368,11 +372,12 @@ def mark_missing(db: Database, max_age_seconds: int, *, is_fast: bool = False) -
         if NodeState.MISSING not in LEGAL_STATES[NodeState(row["state"])]:
             return None
         if row["state"] == NodeState.ERROR and returning.awaits_comparison(conn, node_id):
-            return None  # its next sample would open it
+            return None  # compat(0.3.0): its API opens any missing node with the next sample
         ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": limit_seconds}
         events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning")
         SET_ROW_STATE.run(conn, node_id=node_id, state=NodeState.MISSING)
-        SET_NODE.run(conn, node_id=node_id, state=NodeState.MISSING, good_probes=0)
+        good_probes = SILENT_IN_ERROR if row["state"] == NodeState.ERROR else 0
+        SET_NODE.run(conn, node_id=node_id, state=NodeState.MISSING, good_probes=good_probes)
         _record_state(conn, row, NodeState.MISSING, "warning", {})
         return str(row["name"])
 
