@@ -44,6 +44,14 @@ class FencingRig(Outage):
         execute(self.db, f"UPDATE charges SET settled_at = settled_at - {seconds}000000 WHERE node_id = {node_id}")
         samples.mark_missing(self.db, 120)
 
+    def die_again(self, seconds=421):
+        """Silence n1 after its return. Its earlier recovery stays older than its last sample."""
+        (self.agent.folder / "n1.off").unlink(missing_ok=True)
+        earlier = f"created_at = created_at - {seconds}000000, finished_at = finished_at - {seconds}000000"
+        for table in ("fencings", "tasks"):
+            execute(self.db, f"UPDATE {table} SET {earlier}")
+        self.silence("n1", seconds)
+
     def resample(self, **metrics):
         """Give n1 another last sample."""
         self.publish("n1", **{"storage": "nfs", **metrics})

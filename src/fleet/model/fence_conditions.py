@@ -52,7 +52,7 @@ class Outage:
 
     node_id: int
     name: str
-    scheduling: Scheduling  # without what a maintenance's wave has done to it
+    scheduling: Scheduling  # as an operator has chosen it
     sample_at: int
     read_at: int
     has_announced_stop: bool

@@ -73,6 +73,21 @@ def test_replica_starts_when_its_node_returns_and_the_evacuation_is_done(site):
     assert site.states("n1") == {"db-n1": "running"}
 
 
+def test_replica_is_recovered_when_its_returned_node_dies_again(site):
+    task = recovered(site)
+    site.revive(storage="nfs")
+    site.run(task)
+    delete_instance(site.context, site.replicas["n2"], "system")
+    site.work()
+    site.die_again()
+
+    site.turn()
+
+    assert site.refusals() == []
+    site.run(tasks.running(site.db, TaskKind.EVACUATE, "n1"))
+    assert ledger_state(site, site.replicas["n1"]) == ("running", "n2", 1)
+
+
 def test_replica_holds_up_neither_the_next_fencing_nor_a_rebalance(site, monkeypatch):
     recovered(site)
     preview = Mock(return_value=Mock(moves=()))

@@ -78,6 +78,7 @@ table(
     column("stopped_at", Moment, null=True, since=14),  # a daemon announced a clean stop; a later sample voids it
     column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing or fenced
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
+    column("auto_cordoned", Boolean, "0", since=26),  # see `nodes/cordons.py`
 )
 
 table(

@@ -107,7 +107,7 @@ def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Lin
 
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     was_enabled = lock_node(conn, task.node)[1] == Scheduling.ENABLED
-    samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by)
+    samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by, is_in_wave=task.is_in_wave)
     return tasks.insert(conn, replace(task, params={**task.params, "was_enabled": was_enabled}), deadline_seconds)
 
 
@@ -120,7 +120,8 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
         return False
     if scheduling == Scheduling.DRAINING:
         reopens = state is TaskState.CANCELLED and task.params["was_enabled"]
-        samples.write_scheduling(conn, task.node, Scheduling.ENABLED if reopens else Scheduling.CORDONED, by or "")
+        next_scheduling = Scheduling.ENABLED if reopens else Scheduling.CORDONED
+        samples.write_scheduling(conn, task.node, next_scheduling, by or "", is_in_wave=task.is_in_wave)
     return True
 
 

@@ -6,10 +6,9 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Source, Sql, from_row
-from fleet.ledger.nodes import maintenance_nodes, samples
+from fleet.ledger.nodes import cordons, maintenance_nodes
 from fleet.ledger.records import events, tasks
 from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState
-from fleet.model.node import Scheduling
 from fleet.model.task import DEADLINE_SECONDS, Task
 
 OPEN_MAX: Final = 1000
@@ -86,8 +85,8 @@ def finish(conn: Connection, ended: Fencing) -> None:
 
 
 def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task) -> None:
-    """Use one transaction: a node that is cordoned without its evacuation would never be fenced again."""
-    samples.write_scheduling(conn, ended.node, Scheduling.CORDONED)
+    """Use one transaction, so that no automatic fencing is done without its evacuation."""
+    cordons.cordon_automatically(conn, ended.node)
     finish(conn, replace(ended, task_id=evacuation.id))
     tasks.insert(conn, evacuation, DEADLINE_SECONDS)
     maintenance_nodes.KEEP_CORDONED.run(conn, node=ended.node)  # else its wave would open it again

@@ -16,7 +16,7 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.capacity.gpus import NodeGpus, of_nodes
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, each, from_row
-from fleet.ledger.nodes import node_rows, samples, supplies, supply_sums
+from fleet.ledger.nodes import cordons, node_rows, samples, supplies, supply_sums
 from fleet.ledger.nodes.abilities import stored_form
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
@@ -48,7 +48,7 @@ UPDATE = Sql(f"UPDATE nodes SET {each('# = :#', DEFAULTS)}, updated_at = {{now}}
 # A removed node has no capacity row. It gets a new one with its first sample. `worker_since` stays, because a
 # charge that is older than it is never released by the comparison of the domains.
 REVIVE = Sql("""
-    UPDATE nodes SET state = 'created', scheduling = 'enabled', token_hash = '', worker = NULL,
+    UPDATE nodes SET state = 'created', scheduling = 'enabled', auto_cordoned = 0, token_hash = '', worker = NULL,
         create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now}
     WHERE id = :id AND state = 'deleted'
 """)
@@ -228,7 +228,7 @@ def create_failed(db: Database, node_id: int, name: str, error: str, cordon_afte
         if is_enabled and 0 < cordon_after <= row.consecutive_failures:
             payload = {"error": error, "failures": row.consecutive_failures}
             events.record(conn, "node", name, "node cordoned after failed creates", payload, "error")
-            samples.write_scheduling(conn, name, Scheduling.CORDONED)
+            cordons.cordon_automatically(conn, name)
         return True
 
     db.unit_once(work, lambda *_: True)  # after a lost reply, a missed failure does less harm than a false cordon

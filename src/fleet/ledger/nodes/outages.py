@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, from_row, to_json
-from fleet.ledger.nodes import fencings, maintenance_nodes, samples
+from fleet.ledger.nodes import cordons, fencings, maintenance_nodes, samples
 from fleet.ledger.records import events, tasks
 from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, Outage
 from fleet.model.fencing import Fencing
@@ -22,18 +22,13 @@ WORKER_COLUMNS: Final = """
     n.worker IS NULL AND n.backend = 'simulated' AS is_simulated,
     JSON_EXTRACT(n.worker, '$.announces_stop') AS announces_stop
 """
-# What an operator has chosen for the node `n`. A wave closes it with nobody watching, while it still has guests.
-CHOSEN_SCHEDULING: Final = """
-    CASE WHEN EXISTS (SELECT 1 FROM maintenance_nodes w WHERE w.node = n.name AND w.state = 'draining' AND w.reopens)
-        THEN 'enabled' ELSE n.scheduling END AS scheduling
-"""
 _ATTEMPTS = """
     FROM fencings f WHERE f.requested_by = '' AND f.action <> 'check' AND f.state <> 'cancelled'
         AND f.created_at > {now} - 3600 * 1000000
 """
 _OUTAGE = "COALESCE(f.outage_at, f.id)"  # compat(0.2.0): its fencings name no outage
 MISSING = Sql(f"""
-    SELECT n.id AS node_id, n.name, {CHOSEN_SCHEDULING}, n.fence_refusals, c.sample_at, {{now}} AS read_at,
+    SELECT n.id AS node_id, n.name, {cordons.CHOSEN_SCHEDULING}, n.fence_refusals, c.sample_at, {{now}} AS read_at,
         COALESCE(n.stopped_at >= c.sample_at, 0) AS has_announced_stop,
         COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS}, {samples.SILENCE_METRIC},
         EXISTS (SELECT 1 FROM operations o

@@ -9,14 +9,14 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
-from fleet.ledger.nodes import outages
+from fleet.ledger.nodes import cordons, outages
 from fleet.ledger.records import cluster_config, summaries
 from fleet.ledger.records.summaries import Subject
 from fleet.model.fence_conditions import FenceReason, FenceRefusal
 from fleet.model.node import Scheduling
 
 NODES = Sql(f"""
-    SELECT n.name, {outages.CHOSEN_SCHEDULING}, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
+    SELECT n.name, {cordons.CHOSEN_SCHEDULING}, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
         JSON_ARRAY(JSON_EXTRACT(m.metrics, '$.cpu_foreign_vcpus')) AS figures
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
 """)

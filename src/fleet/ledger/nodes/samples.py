@@ -63,7 +63,10 @@ LOCK_WITH_SAMPLE = WideSelect(  # the subqueries lock nothing
     [*_LAST_SAMPLE, _HAS_DECLARED, *offered_hardware.COLUMNS, offered_pools.COLUMN],
 )
 SET_NODE = Sql("UPDATE nodes SET state = :state, good_probes = :good_probes, updated_at = {now} WHERE id = :node_id")
-SET_SCHEDULING = Sql("UPDATE nodes SET scheduling = :scheduling, updated_at = {now} WHERE id = :node_id")
+SET_SCHEDULING = Sql("""
+    UPDATE nodes SET scheduling = :scheduling, auto_cordoned = (auto_cordoned AND :is_in_wave), updated_at = {now}
+    WHERE id = :node_id
+""")
 _LIMITS = [f"limit_{name}" for name in DIMENSIONS]
 _ROW = [*_LIMITS, "cpu_load_1", "cpu_schedulable", "state", "scheduling", "counted", "storage"]
 INSERT_ROW = Sql(f"""
@@ -342,11 +345,11 @@ def set_scheduling(db: Database, name: str, scheduling: str, *, by: str = "") ->
     db.unit(lambda conn: write_scheduling(conn, name, scheduling, by))
 
 
-def write_scheduling(conn: Connection, name: str, scheduling: str, by: str = "") -> None:
+def write_scheduling(conn: Connection, name: str, scheduling: str, by: str = "", *, is_in_wave: bool = False) -> None:
     """Change a node's scheduling under its lock, so that no admission commits after a cordon was confirmed."""
     node, _ = _locked(conn, _existing(conn, name))
     SET_ROW_SCHEDULING.run(conn, scheduling=scheduling, node_id=node["id"])
-    SET_SCHEDULING.run(conn, scheduling=scheduling, node_id=node["id"])
+    SET_SCHEDULING.run(conn, scheduling=scheduling, is_in_wave=is_in_wave, node_id=node["id"])
     if node["scheduling"] != scheduling:
         payload = {"from": node["scheduling"], "to": scheduling}
         events.record(conn, "node", name, "node scheduling changed", payload, by=by)

@@ -210,6 +210,14 @@ def _ending(operation: OperationView) -> Ending:
     return Ending(operation.uuid, FENCED, overtakes=True, on_node=operation.node_id)
 
 
+def state_without_loss(instance: InstanceView) -> InstanceState:
+    """Return its state, or for a lost instance the one that it gets back with its node."""
+    if instance.state is not InstanceState.LOST:
+        return instance.state
+    former = instance.lost_from or InstanceState.STOPPED
+    return _RESTORED_AS.get(former) or InstanceState(former)
+
+
 def restore_returned(ctx: Context) -> None:
     """Give the lost instances of nodes that are active again their former state, unless they are moving away."""
     for uuid in evacuation.awaiting_clean_up(ctx.database, RESTORE_BATCH):
@@ -225,9 +233,8 @@ def restore_returned(ctx: Context) -> None:
                 if put_back.node_id != instance.node_id:  # a move in doubt has been resolved since
                     submit(ctx, Plan(changes=(Handover.of(put_back, instance.node_id),)))
             continue
-        former = instance.lost_from or InstanceState.STOPPED
-        state = _RESTORED_AS.get(former) or InstanceState(former)
-        sleeps = former == SLEEPING
+        state = state_without_loss(instance)
+        sleeps = instance.lost_from == SLEEPING
         operation = None
         if state in _RESTORED_BY and not sleeps:  # the comparison of the domains resolves an instance in error
             kind, step = _RESTORED_BY[state]
@@ -239,7 +246,7 @@ def restore_returned(ctx: Context) -> None:
                 node_id=instance.node_id,
                 step=step,
                 attempts_max=ATTEMPTS_MAX,
-                params={STALE_MEMORY: True} if former == STALE_MEMORY else None,
+                params={STALE_MEMORY: True} if instance.lost_from == STALE_MEMORY else None,
             )
         back = InstanceChange(
             uuid=uuid,

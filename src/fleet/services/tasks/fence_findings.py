@@ -44,7 +44,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = Fal
             waits = waiting_replicas.includes(evacuation, move)
             if waits:
                 replicas.append(f"{move.name} ({HELD_BY_SIBLINGS})")
-            elif instance.state is InstanceState.RUNNING:
+            elif fencing.state_without_loss(instance) is InstanceState.RUNNING:
                 runs_guest = True
             if not (waits or _restarts(ctx, node, move)):
                 stuck.append(f"{move.name} ({move.why})")
@@ -92,11 +92,12 @@ def _may_run(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
     """Whether a power cut could hit a guest that someone wants."""
     if instance.node_id != node.node_id and _awaits_preparation(ctx, node, instance):
         return False
-    if instance.state is InstanceState.STOPPED:  # a start or a move may have got further than the ledger knows
+    state = fencing.state_without_loss(instance)  # a node can die again before its lost instances are restored
+    if state is InstanceState.STOPPED:  # a start or a move may have got further than the ledger knows
         return any(operation.was_leased for operation in operations.unfinished(ctx.database, instance.uuid))
-    if instance.state in {InstanceState.CREATING, InstanceState.ERROR}:
+    if state in {InstanceState.CREATING, InstanceState.ERROR}:
         return fencing.may_have_domain(ctx.database, instance.uuid)
-    return instance.state not in {InstanceState.DELETING, InstanceState.DELETED}
+    return state not in {InstanceState.DELETING, InstanceState.DELETED}
 
 
 def _awaits_preparation(ctx: Context, destination: NodeView, instance: InstanceView) -> bool:

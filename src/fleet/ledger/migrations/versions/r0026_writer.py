@@ -1,7 +1,7 @@
-"""The writer among the members of a Galera cluster. Earlier releases ignore the table."""
+"""The writer among the members of a Galera cluster, and fleet's own cordons. Earlier releases ignore both."""
 
 from alembic import op
-from sqlalchemy import BigInteger, Column, Integer, String
+from sqlalchemy import BigInteger, Boolean, Column, Integer, String
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
@@ -21,7 +21,9 @@ def upgrade() -> None:
         Column("stamped_at", BigInteger, nullable=False),
         **TABLE_OPTIONS,
     )
+    op.add_column("nodes", Column("auto_cordoned", Boolean, nullable=False, server_default="0"))
 
 
 def downgrade() -> None:
+    op.drop_column("nodes", "auto_cordoned")
     op.drop_table("writer_slots")
