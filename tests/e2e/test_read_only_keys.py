@@ -148,7 +148,7 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: KeyHolders,
                 assert answer.status_code in {404, 409, 503}, name  # they ask a worker, and this site has none
                 continue
             assert answer.status_code < 500, name
-            if "/calls/" in path or route.name == "send_copy":
+            if "/calls/" in path or route.name in {"send_copy", "wake_mirror"}:
                 assert answer.status_code == 401, name
             elif not (is_read or ONLY_COMPUTES.fullmatch(name)):
                 assert answer.status_code == 403, name

@@ -152,7 +152,12 @@ def list_images(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page
 
 @router.post("", operation_id="image_add", status_code=201, responses=errors(409, 422))
 async def add_image(
-    ctx: ContextDep, caller: AdminDep, body: ImageBody, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep,
+    caller: AdminDep,
+    auth: AuthenticatorDep,
+    body: ImageBody,
+    retry_key: RetryKeyDep,
+    response: Response,
 ) -> ImageAnswer:
     """Add an image. In a refusal, `not_uploaded` lists the digests of the files to upload first.
 
@@ -169,6 +174,7 @@ async def add_image(
     )
     response.headers["Location"] = f"/images/{body.name}"
     image = await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions)
+    mirror.announce(ctx, auth.secret, image.file.sha256)
     return await run_sync(_answer, ctx, caller, image)
 
 
@@ -180,9 +186,11 @@ def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
 
 
 @router.delete("/{name}", operation_id="image_remove", responses=errors(404))
-def remove_image(ctx: ContextDep, caller: AdminDep, name: Name) -> ImageAnswer:
+def remove_image(ctx: ContextDep, caller: AdminDep, auth: AuthenticatorDep, name: Name) -> ImageAnswer:
     """Remove an image. Its name is free at once; its files stay while an instance uses them."""
-    return _answer(ctx, caller, registry.remove(ctx, caller, name))
+    image = registry.remove(ctx, caller, name)
+    mirror.announce(ctx, auth.secret, image.file.sha256)
+    return _answer(ctx, caller, image)
 
 
 @router.put(
@@ -265,6 +273,13 @@ async def _require_control_host(request: Request, auth: AuthenticatorDep, bearer
 async def send_copy(request: Request, ctx: ContextDep, sha256: DigestPath) -> Response:
     """Give a file to another control host."""
     return _file_response(request, ctx, sha256)
+
+
+@router.post("/copies/{sha256}", include_in_schema=False, dependencies=[Depends(_require_control_host)])
+def wake_mirror(ctx: ContextDep, sha256: DigestPath) -> Response:
+    """Learn from a control host that an image with this file was added or removed."""
+    ImageStore(ctx.settings.blobs_path).mark_outdated()
+    return Response(status_code=204)
 
 
 def _file_response(request: Request, ctx: Context, sha256: str) -> Response:

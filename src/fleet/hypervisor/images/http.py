@@ -35,6 +35,10 @@ def head_url(url: str, *, token: str, ca_file: str) -> None:
     _send(_request("HEAD", url), token, ca_file).close()
 
 
+def post_url(url: str, *, token: str, ca_file: str) -> None:
+    _send(_request("POST", url), token, ca_file).close()
+
+
 def holder_first(urls: Sequence[str], *, token: str, ca_file: str) -> list[str]:
     """Ask all control hosts for a file at once. In turn, one without power would cost a whole time-out."""
 

@@ -27,6 +27,7 @@ TEMPORARY_SECONDS: Final = 86_400
 LOCK_FILE: Final = ".uploads-lock"
 COPIES_LOCK_FILE: Final = ".copies-lock"
 LOCK_SECONDS_MAX: Final = 20
+_OUTDATED: Final = ".outdated"
 _PARTIAL: Final = ".upload-"
 _NEWCOMER: Final = ".new-"
 _SHA256: Final = re.compile("[0-9a-f]{64}")
@@ -59,7 +60,7 @@ class ImageStore:
 
     @contextmanager
     def turn_to_copy(self) -> Iterator[bool]:
-        """False: another process is fetching files for this store."""
+        """False: another process fetches the files for this store."""
         self.folder.mkdir(parents=True, exist_ok=True)
         with (self.folder / COPIES_LOCK_FILE).open("ab") as lock:
             has_turn = True
@@ -68,6 +69,18 @@ class ImageStore:
             except BlockingIOError:
                 has_turn = False
             yield has_turn
+
+    def mark_outdated(self) -> None:
+        """Ask the process that has the `turn_to_copy` to read the list of images."""
+        self.folder.mkdir(parents=True, exist_ok=True)
+        (self.folder / _OUTDATED).touch()
+
+    def take_outdated_marker(self) -> bool:
+        try:
+            (self.folder / _OUTDATED).unlink()
+        except FileNotFoundError:
+            return False
+        return True
 
     def has(self, sha256: str, size_bytes: int) -> bool:
         try:
