@@ -8,7 +8,7 @@ import pytest
 from fleet.config.fence_file import read_fence_file
 from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import fencings, outages, recovery_obstacles
-from fleet.ledger.records import cluster_config, events
+from fleet.ledger.records import cluster_config, events, leases, tasks
 from fleet.model.fence_devices import parse_devices
 from fleet.model.fencing import FenceAction
 from fleet.model.storage_pools import PoolSample
@@ -17,13 +17,19 @@ from fleet.services.recovery import blocker, ceph_level, fence_levels
 from fleet.services.recovery.fencing import restore_returned
 from fleet.services.tasks import evacuate, fence, runner, steps
 from fleet.services.tasks.recovery_forecast import Forecaster
-from tests.support.block_setup import ADDRESSES, ADMIN, BlockSite
+from tests.support import placement_setup
+from tests.support.block_setup import ADDRESSES, ADMIN, BlockSite, StandInBlocklist
 from tests.support.fence_agents import StandInAgent
-from tests.support.fleet_setup import execute
+from tests.support.fleet_setup import assert_exact, execute
 
 CEPH = {"agent": "ceph"}
 ON_NFS = {"pool": "nfs"}
 MIXED = {"pool": "vms", "data_disks": [{"name": "data", "size_gb": 1, "pool": "nfs"}]}
+REPLICA = {"pool": "vms", "tags": {"db": "shop"}, "affinity": {"require_without_tag": ["db=shop"]}}
+
+
+class Killed(BaseException):
+    """No handler of the reconciler catches it."""
 
 
 class Site(BlockSite):
@@ -59,6 +65,23 @@ class Site(BlockSite):
         assert self.instance().node != "a"
         return self.step(task)
 
+    def lead(self, fault):
+        """Let a new reconciler take over, and do all that it can."""
+        execute(self.db, "UPDATE leases SET expires_at = 0")
+        self.lease = leases.acquire(self.db, "reconciler", "test", 3600)
+        ctx = replace(self.ctx, fault=fault)
+        self.db.fault = fault
+        fencer = replace(self.fencer, ctx=ctx)
+        fencer.serve_requests(self.lease)
+        fencer.fence_missing(self.lease)
+        for _ in range(4):
+            execute(self.db, "UPDATE task_moves SET retry_at = 0")
+            for task in tasks.all_running(self.db):
+                runner.advance(ctx, self.lease, task.id)
+            self.work()
+            assert self.runs_on() == {"a"} or self.ceph.addresses() == ADDRESSES["a"]
+            self.reconcile()
+
     def request(self, action):
         fencing = fence.request(self.ctx, "a", action, ADMIN.by)
         self.fencer.serve_requests(self.lease)
@@ -86,6 +109,78 @@ def test_guest_moves_only_once_the_node_is_blocked(site):
     [move] = site.step(steps.get(site.ctx, fencing.task_id)).moves
     assert move.state == "waiting"
     assert site.recover(fencing).state == "done"
+    assert site.ceph.addresses() == ADDRESSES["a"]
+
+
+@pytest.mark.parametrize(
+    ("point", "states"),
+    [
+        ("reconciler_after_fencing_recorded", ["interrupted", "done"]),
+        ("reconciler_after_power_off", ["interrupted", "done"]),
+        ("reconciler_before_fence_commit", ["done"]),
+        ("reconciler_after_fence_commit", ["done"]),
+        ("between_blocklist_entries", ["done"]),
+        ("reconciler_before_move_commit", ["done"]),
+        ("reconciler_after_move_commit", ["done"]),
+        ("reconciler_before_task_end", ["done"]),
+    ],
+)
+def test_next_reconciler_completes_the_recovery(site, monkeypatch, point, states):
+    def die(reached):
+        if reached == point:
+            raise Killed
+
+    def add_entry(entry):
+        StandInBlocklist.add(site.ceph, entry)
+        site.db.fault("between_blocklist_entries")
+
+    monkeypatch.setattr(site.ceph, "add", add_entry)
+    cluster_config.store(site.db, "FENCE_MAX_PER_HOUR", "1")
+    site.use(CEPH)
+    site.freeze("a")
+    with pytest.raises(Killed):
+        site.lead(die)
+
+    site.lead(lambda _point: None)
+
+    assert [fencing.state for fencing in reversed(fencings.listing(site.db, 10))] == states
+    [task] = tasks.listing(site.db, 10)
+    assert (task.state, task.is_blocked_only, site.instance().state) == ("done", True, "running")
+    assert site.runs_on() - {"a"} == {site.instance().node}
+    assert site.block().is_confirmed
+    assert_exact(site.db)
+
+
+def test_waiting_replica_does_not_hold_up_the_lift_of_the_block(site):
+    site.use(CEPH)
+    replica = site.add_guest("db-a", **REPLICA)
+    for name in ("db-1", "db-2"):
+        site.work(placement_setup.created(site.ctx, name=name, disk_gb=1, **REPLICA).uuid)
+    task = site.recover(site.lose_node())
+    site.reconcile()
+    assert (task.state, site.where(replica), site.block().state) == ("running", ("lost", "a"), "blocked")
+
+    site.thaw("a")
+    restore_returned(site.ctx)
+    site.step(task)
+    assert site.step(task).state == "done"
+    site.reconcile()
+    site.work(replica)
+
+    assert (site.block().state, site.ceph.addresses()) == ("none", [])
+    assert site.where(replica) == ("running", "a")
+    assert [domain.uuid for domain in site.drivers["a"].domains() if domain.state == "running"] == [replica]
+
+
+def test_blocked_node_that_sends_one_sample_is_recovered_again(site):
+    site.use(CEPH)
+    task = site.step(steps.get(site.ctx, site.lose_node().task_id))
+    site.reconcile()
+    site.thaw("a")
+    assert site.step(task).state == "failed"
+    execute(site.db, "UPDATE tasks SET created_at = created_at - 1000000000")
+
+    assert site.recover(site.lose_node()).state == "done"
     assert site.ceph.addresses() == ADDRESSES["a"]
 
 

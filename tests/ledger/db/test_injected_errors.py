@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pymysql.connections import Connection
@@ -27,6 +28,7 @@ from tests.support.fleet_setup import ask
 from tests.support.row_locks import open_transaction
 
 RETRIED = [1020, 1213, 1205]
+ERROR_DURING_COMMIT = 1180
 OPEN = """
     SELECT COUNT(*) AS n FROM information_schema.innodb_trx t JOIN information_schema.processlist p
         ON p.id = t.trx_mysql_thread_id WHERE p.db = DATABASE() AND p.id <> CONNECTION_ID()
@@ -364,6 +366,35 @@ def test_error_after_rows_are_written_rolls_everything_back(maria: Database) -> 
     assert fleet_setup.rows(maria, OPEN)[0]["n"] == 0
     assert fleet_setup.used(maria, node_id) == (0, 0, 0, 0)
     fleet_setup.assert_exact(maria)
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_commit_on_a_galera_member_that_is_cut_off_is_read_back(
+    maria: Database, injector: Injector, *, is_stored: bool
+) -> None:
+    node_id = fleet_setup.node(maria, cpus=8)
+    commit = injector.commit_step(lambda: fleet_setup.admit(maria, ask(node_id)))
+    wanted = ask(node_id)
+
+    def cut_off(connection: Connection, proceed: Callable[[], Any]) -> None:
+        if is_stored:
+            proceed()
+        error(ERROR_DURING_COMMIT)(connection, proceed)
+
+    with injector.at(commit, cut_off):
+        outcome = fleet_setup.admit(maria, wanted)
+
+    assert (injector.struck, injector.steps[-1]) == (True, "commit")
+    assert_once(maria, wanted, outcome)
+
+
+def test_commit_on_a_galera_member_that_stays_cut_off_is_in_doubt(maria: Database, injector: Injector) -> None:
+    work = Mock()
+    maria.unit(work)  # opens the connection
+    commit = injector.commit_step(lambda: maria.unit(work))
+
+    with injector.at(commit, error(ERROR_DURING_COMMIT)), pytest.raises(DatabaseUnavailable, match="is not known"):
+        maria.unit(work, on_lost=Mock(side_effect=DatabaseUnavailable("no member answers")))
 
 
 def test_repeated_release_after_lost_commit_credits_once(
