@@ -69,8 +69,8 @@ def _set_scheduling(run: ModuleRun, node: Node) -> None:
     wanted = run.options["state"]
     if wanted == "enabled" and node.scheduling != "enabled":
         act = run.client.nodes.uncordon
-    elif wanted == "cordoned" and node.scheduling == "enabled":  # on a draining node, a cordon would cancel the drain
-        act = run.client.nodes.cordon
+    elif wanted == "cordoned" and node.scheduling != "draining":  # on a draining node, a cordon would cancel the drain
+        act = run.client.nodes.cordon  # also if it is cordoned: only an operator's cordon prevents a fencing
     else:
         return
     if not run.is_check:
