@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from fleet.ledger.db import migrate
-from tests.deploy.container_hosts import boot
+from tests.deploy.container_hosts import SHARED_FOLDER, boot
 from tests.deploy.images import build_wheel
 from tests.deploy.patching import BOOT_ID, OFFER_UPGRADE, VERSION, everywhere, fleet, node_states
 from tests.deploy.roots import REPOSITORY
@@ -125,6 +125,9 @@ def roll_out(site):
     site.write_inventory(
         sf_fleet_wheel=str(build_wheel(site.folder)),
         sf_node_backend="simulated",
+        # A simulated migration writes the destination's file, so all hosts need the same folder.
+        sf_instances_path=f"{SHARED_FOLDER}/instances",
+        sf_user_id=64900,
         sf_node_ram_reservation_gb=0.25,
         sf_node_cpu_reservation_threads=0,
         sf_node_disk_reservation_gb=0,
@@ -204,6 +207,7 @@ def test_all_hosts_are_patched_and_none_as_the_writer(site):
     assert set(everywhere(site, BOOT_ID).values()).isdisjoint(before.values())
     assert set(everywhere(site, VERSION).values()) == {"2"}
     assert node_states(site) == dict.fromkeys(HOSTS, "finished")
+    assert fleet(site, "instance show web")["state"] == "running"
     for name, handover in everywhere(site, "cat /root/writer").items():
         assert json.loads(handover)["before"] != f"{site.addresses[name]}:3306"
 
