@@ -22,7 +22,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, leases, operations, summaries
 from fleet.ledger.records.cluster_config import load
 from fleet.ledger.records.summaries import Subject
-from fleet.model.errors import QueueUnavailable
+from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
 from fleet.model.sample import SampleIn
@@ -30,7 +30,7 @@ from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
 from fleet.services.base.wake import sweep_once
 from fleet.services.monitoring import overview
-from fleet.services.runtime.reconciler import Leadership, Reconciler
+from fleet.services.runtime.reconciler import Leadership, PeriodicTask, Reconciler
 from tests.faults.rig import METRICS
 from tests.servers import wait_until
 from tests.support import fleet_setup, time_travel
@@ -219,6 +219,31 @@ def test_reconciliation_continues_during_queue_outage(db: Database, client: fake
     assert messages(db) == [reconcile_history.ENDED]
     with db.read() as conn:
         assert operations.charged_node(conn, "i") is None
+
+
+def test_cut_off_leader_waits_for_one_timeout_in_a_turn(
+    db: Database, client: fakeredis.FakeStrictRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock()
+    worked_at: list[float] = []
+    work = PeriodicTask(lambda: worked_at.append(clock.now), seconds=1)
+    reconciler = replace(candidate(db, client, "one", clock), scheduling=(work,))
+    reconciler.turn()
+
+    def time_out(*_arguments: Any, **_options: Any) -> None:
+        clock.now += 5
+        raise DatabaseUnavailable("no answer")
+
+    clock.now = 1000
+    with monkeypatch.context() as cut_off:
+        cut_off.setattr(Database, "read", time_out)
+        cut_off.setattr(Database, "unit", time_out)
+        reconciler.turn()
+    assert clock.now == 1005
+
+    clock.now += 2
+    reconciler.turn()
+    assert worked_at == [0, 1007]
 
 
 def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakeredis.FakeStrictRedis) -> None:

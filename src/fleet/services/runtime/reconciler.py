@@ -52,6 +52,7 @@ class PeriodicTask:
     task: Callable[[], object]
     seconds: float
     pause_seconds_max: float = PAUSE_SECONDS_MAX
+    is_postponed: bool = False
     _due: float = float("-inf")
     _pause: float = PAUSE_SECONDS_MIN
 
@@ -60,10 +61,12 @@ class PeriodicTask:
             return
         try:
             self.task()
+            self.is_postponed = False
             self._due = monotonic() + self.seconds
             self._pause = PAUSE_SECONDS_MIN
         except (DatabaseUnavailable, QueueUnavailable) as error:
             _log.warning("task.postponed", task=self.task.__qualname__, reason=error.detail, pause_seconds=self._pause)
+            self.is_postponed = True
             self._due = monotonic() + self._pause
             self._pause = min(self.pause_seconds_max, self._pause * 2)
 
@@ -147,6 +150,8 @@ class Reconciler:
         try:
             for task in self._leader_tasks:
                 self._renewal.run_if_due(self.monotonic)  # in a large fleet, one turn can outlast the lease
+                if self._renewal.is_postponed:
+                    return  # each task would wait for its own timeout, and together they outlast systemd's watchdog
                 if self.leadership.lease:
                     task.run_if_due(self.monotonic)
         except LeaseLost:
