@@ -93,7 +93,8 @@ def verdict_on(
     ctx: Context, task: Task, node: NodeView, instance: InstanceView, peers: Mapping[int, NodeAbilities]
 ) -> Verdict:
     """`peers` are all nodes, by id."""
-    if why := ceph_level.why_staying(ctx.database, task, instance):
+    why = ceph_level.why_staying(ctx.database, task, instance)
+    if why:
         return Verdict(NO_ACTION, "Unknown: its node may be on or off.", why, details={STAYS: True})
     unfinished = operations.unfinished(ctx.database, instance.uuid)
     # A migration that has delivered the guest here has not changed the instance's node yet.
