@@ -83,6 +83,7 @@ def test_every_reason_against_a_host_is_reported(tmp_path: Path) -> None:
         "sf_supported_releases": ["Debian 12", "Ubuntu 24.04"],
         "sf_manage_hypervisor": True,
         "sf_control_host": "good",
+        "sf_fleet_wheel": str(tmp_path / "sf_fleet.whl"),
     }
 
     found = faults(tmp_path, "sf", "preflight", {"hypervisors": hosts, "redis": {"r1": {}}}, given)
