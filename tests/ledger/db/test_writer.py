@@ -190,6 +190,24 @@ def test_transaction_does_not_outlast_another_term_in_between(cluster, connect):
     assert epochs == [1, 3]
 
 
+def test_first_writer_stays_although_a_rival_found_no_rows_to_lock(cluster, connect, monkeypatch):
+    first = connect(*cluster.members)
+    rival = connect(*reversed(cluster.members))
+    query = writer._query
+
+    def overtaken(connection, statement, *values):
+        rows = query(connection, statement, *values)
+        if statement == writer._LOCK:
+            monkeypatch.setattr(writer, "_query", query)
+            write(first)
+            cluster.members[-1].sql(f"SET STATEMENT {writer.SYNC_WAIT} FOR SELECT 1")
+        return rows
+
+    monkeypatch.setattr(writer, "_query", overtaken)
+
+    assert rival.unit(PORT.scalar) == cluster.members[0].port
+
+
 def test_deleted_slots_are_restored_before_next_commit(cluster, connect, name):
     db = connect()
     write(db)

@@ -51,8 +51,9 @@ _READ: Final = f"""
 """
 _LOCK: Final = "SELECT COALESCE(MAX(epoch), 0) FROM writer_slots FOR UPDATE"
 _ROWS: Final = ", ".join(f"({slot}, %(member)s, %(address)s, %(epoch)s, {_NOW})" for slot in range(SLOTS))
+_APPOINT_FIRST: Final = f"INSERT INTO writer_slots (slot, member, address, epoch, stamped_at) VALUES {_ROWS}"
 _APPOINT: Final = f"""
-    INSERT INTO writer_slots (slot, member, address, epoch, stamped_at) VALUES {_ROWS}
+    {_APPOINT_FIRST}
     ON DUPLICATE KEY UPDATE member = %(member)s, address = %(address)s, epoch = %(epoch)s, stamped_at = {_NOW}
 """
 _STATUS: Final = """
@@ -114,15 +115,17 @@ def may_depose(writer: Writer, failures: Collection[pymysql.Error]) -> bool:
 def appoint(connection: Any, member: Member, *, after: Writer) -> None:
     """Begin the next term, unless another transaction comes first. The caller reads the outcome."""
     epoch = after.term.epoch + 1
+    # An empty table has no row to lock, so only the duplicate key shows that a rival was faster.
+    statement = _APPOINT if after.term.epoch else _APPOINT_FIRST
     try:
         connection.begin()
         if _query(connection, _LOCK)[0][0] != after.term.epoch:
             connection.rollback()
             return
-        _query(connection, _APPOINT, {"member": member.uuid, "address": member.address, "epoch": epoch})
+        _query(connection, statement, {"member": member.uuid, "address": member.address, "epoch": epoch})
         connection.commit()
-    except pymysql.OperationalError as error:
-        if error.args[0] != ER.LOCK_DEADLOCK:
+    except (pymysql.OperationalError, pymysql.IntegrityError) as error:
+        if error.args[0] not in {ER.LOCK_DEADLOCK, ER.DUP_ENTRY}:
             raise
         connection.rollback()
     else:
