@@ -146,7 +146,7 @@ def test_no_write_is_lost_or_doubled_and_no_rule_broken(cluster, stage):
     assert verify(stage.database) == Verification((), ())
     races = Counter(prize.partition("/")[0] for prize in {call.prize for call in history} if prize)
     won = Counter(call.prize.partition("/")[0] for call in history if call.prize and call.succeeded)
-    assert all(won[subject] > count / 2 for subject, count in races.items()), "a race that nobody wins shows nothing"
+    assert all(won[subject] > count / 2 for subject, count in races.items()), "most races must have a winner"
     cluster.wait_until_whole()
     query = "SELECT uuid, state, revision FROM instances ORDER BY uuid"
     assert len({member.sql(query, database=name) for member in cluster.members}) == 1

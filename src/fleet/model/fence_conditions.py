@@ -98,7 +98,7 @@ class Outage:
         """Return for how long the services must have answered.
 
         The fast pace's wait suits a failover. After a longer gap, such as a power cut of all hosts, the node may still
-        be booting. So the wait grows with the part of its silence that nobody has watched.
+        be booting. So the wait grows with the part of its silence that this reconciler has not watched.
         """
         if config.pace is not FAST:
             return config.fence_after_seconds

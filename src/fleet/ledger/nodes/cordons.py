@@ -15,7 +15,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import drains, samples
 from fleet.model.node import Scheduling
 
-# What an operator has chosen for the node `n`. A wave closes it with nobody watching, while it still has guests.
+# What an operator has chosen for the node `n`. A wave closes it automatically, while it still has guests.
 CHOSEN_SCHEDULING: Final = """
     CASE WHEN n.auto_cordoned
         OR EXISTS (SELECT 1 FROM maintenance_nodes w WHERE w.node = n.name AND w.state = 'draining' AND w.reopens)

@@ -18,7 +18,7 @@
   # With --check the group may not exist yet.
   when: not ansible_check_mode
 
-# Galera's ports have no login, so whoever has a certificate of this authority can read and write the ledger.
+# Galera's ports have no login, so any certificate of this authority gives full access to the ledger.
 - name: Give the member a certificate from Galera's own authority
   ansible.builtin.include_role:
     name: sf_tls

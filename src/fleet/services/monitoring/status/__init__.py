@@ -1,1 +1,1 @@
-"""The answer of `fleet status`: could any one host be lost now, with nobody awake?"""
+"""The answer of `fleet status`: would the fleet recover by itself if it lost any one host now?"""
