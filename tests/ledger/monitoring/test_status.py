@@ -5,7 +5,7 @@ import threading
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from http.server import HTTPServer, SimpleHTTPRequestHandler
+from http.server import BaseHTTPRequestHandler, HTTPServer, SimpleHTTPRequestHandler
 
 import pytest
 
@@ -128,6 +128,27 @@ def test_no_has_its_next_step_and_exit_code_in_every_format(db, command):
     with Client.from_env() as client:
         (failed,) = [check for check in client.status().checks if not check.ok]
     assert failed.problems[0].detail == "a: it is cordoned"
+
+
+class ApiWithoutDatabase(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(503)
+        self.send_header("Retry-After", "20")
+        self.end_headers()
+        self.wfile.write(b'{"code": "database_unavailable"}')
+
+
+@pytest.mark.timeout(15)
+def test_lost_database_is_a_prompt_no(monkeypatch, capsys):
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    with HTTPServer((HOSTS[0], 0), ApiWithoutDatabase) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+
+        code = app.run(["--url", f"http://{HOSTS[0]}:{server.server_port}", "status"])
+
+    assert code == 1
+    assert "journalctl -u mariadb" in capsys.readouterr().err
 
 
 def test_tenant_is_refused(ctx):

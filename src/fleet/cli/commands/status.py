@@ -1,21 +1,27 @@
 """`fleet status`."""
 
+import time
 from collections.abc import Mapping
 from typing import Any, Final
 
 from typer import Exit
 
-from fleet.cli.outcome import REFUSED
+from fleet.cli.outcome import REFUSED, CliRefusal
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
 
 LABELS: Final = {"redis": "Redis", "api": "API"}
 INDENT: Final = " " * 17  # below the summary
+RETRY_SECONDS: Final = 15  # outlasts a failover of the database
+NEXT_STEPS: Final = (
+    "this host may be cut off; run `fleet status` on another",
+    "read `journalctl -u mariadb -u sf-api` on the control hosts",
+)
 
 
 def status(cli: CliContext) -> None:
     """Show whether the fleet could lose any one host now, and what to do if not. Exit 1 if not. Admin only."""
-    answer = cli.api.get("/status")
+    answer = _ask(cli)
     if cli.output.is_json:
         cli.output.json(answer)
     elif cli.output.is_human:
@@ -25,6 +31,20 @@ def status(cli: CliContext) -> None:
         cli.output.listing(list(map(_row, answer["checks"])), ("subject", "ok", "summary", "detail", "next_step"))
     if not answer["can_lose_host"]:
         raise Exit(REFUSED)
+
+
+def _ask(cli: CliContext) -> Any:
+    """Other commands wait minutes for the database. Here, its absence is the answer."""
+    deadline = time.monotonic() + RETRY_SECONDS
+
+    def pause_before_retry(seconds: float) -> None:
+        if time.monotonic() + seconds > deadline:
+            detail = "the fleet cannot lose a host now: no API with a working database answers"
+            raise CliRefusal({"code": "database_unavailable", "detail": detail}, hints=NEXT_STEPS)
+        time.sleep(seconds)
+
+    cli.api.sleep = pause_before_retry
+    return cli.api.get("/status")
 
 
 def _row(check: Mapping[str, Any]) -> dict[str, Any]:
