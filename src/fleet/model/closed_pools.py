@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.disks import Disk
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Forbidden
 from fleet.model.request import InstanceRequest
 from fleet.names import SYSTEM
@@ -19,7 +19,7 @@ def require_open(config: ClusterConfig, namespace: str | None, new_disks: Iterab
     for disk in new_disks:
         if disk.pool not in closed:
             continue
-        problem = f"pool {disk.pool} is closed to tenants (POOLS_CLOSED_TO_TENANTS)"
+        problem = _closure(disk.pool)
         if not disk.size_gb:  # it is bound to its node like one with a disk there, and a resize would give it one
             raise Forbidden(f"an instance without a disk has its files in {disk.pool}, but {problem}; give it a disk")
         example = "" if config.new_disks_pool in closed else f", such as {config.new_disks_pool}"
@@ -27,5 +27,11 @@ def require_open(config: ClusterConfig, namespace: str | None, new_disks: Iterab
 
 
 def require_open_for(config: ClusterConfig, namespace: str | None, new_instance: InstanceRequest) -> None:
-    if config.pools_closed_to_tenants and not new_instance.external:
+    if new_instance.external and DEFAULT_POOL in closed_to(config, namespace):  # fleet cannot restart it either
+        raise Forbidden(f"an external instance is charged in {DEFAULT_POOL}, but {_closure(DEFAULT_POOL)}")
+    if config.pools_closed_to_tenants:
         require_open(config, namespace, new_instance.disks)
+
+
+def _closure(pool: str) -> str:
+    return f"pool {pool} is closed to tenants (POOLS_CLOSED_TO_TENANTS)"

@@ -37,8 +37,16 @@ def test_tenant_gets_no_instance_in_a_closed_pool(site):
     namespaces.ensure(site.db, "system")
     assert site.charged(site.create(namespace="system", disk_gb=1)) == (1, 0)
     assert site.charged(site.create(pool="bulk")) == (0, 30)
-    site.call("POST", "/placements/explain", **SIZE | {"disk_gb": 1, "external": True})
+
+
+def test_tenant_cannot_keep_a_node_from_its_fencing_with_an_external_instance(site):
+    site.call("PUT", SETTING, value="bulk")
     site.create(disk_gb=1, external=True)
+    site.call("PUT", SETTING, value="default")
+
+    for path in ("/instances", "/placements/explain"):
+        refusal = site.call("POST", path, 403, **SIZE | {"disk_gb": 1, "external": True})
+        assert "an external instance is charged in default" in refusal["detail"]
 
 
 def test_disk_in_a_closed_pool_can_grow_and_leave_but_none_enters(site):
