@@ -25,6 +25,7 @@ from tests.support.fleet_setup import assert_exact, execute
 CEPH = {"agent": "ceph"}
 ON_NFS = {"pool": "nfs"}
 MIXED = {"pool": "vms", "data_disks": [{"name": "data", "size_gb": 1, "pool": "nfs"}]}
+PARTLY_LOCAL = {"pool": "vms", "data_disks": [{"name": "data", "size_gb": 1, "pool": "default"}]}
 REPLICA = {"pool": "vms", "tags": {"db": "shop"}, "affinity": {"require_without_tag": ["db=shop"]}}
 
 
@@ -268,7 +269,34 @@ def test_block_completes_no_delete(site, pool):
     assert site.where(other) == ("deleting", "a")
 
 
-def test_guest_that_the_block_would_end_for_good_prevents_it(site):
+@pytest.mark.parametrize("disks", [MIXED, PARTLY_LOCAL], ids=["nfs", "local"])
+@pytest.mark.parametrize("has_bmc", [True, False])
+def test_guest_partly_in_ceph_stays_on_a_silent_host_and_starts_at_its_return(site, disks, has_bmc):
+    other = site.add_guest(**disks)
+    site.bmc.on("off", "exit 1")
+    site.bmc.on("status", "exit 1")
+    if not has_bmc:
+        site.use(CEPH)
+
+    task = site.recover(site.lose_node())
+
+    assert "these instances stay: other" in task.reason
+    site.thaw("a")
+    site.reconcile()
+    site.work(other)
+    assert site.ceph.addresses() == []
+    assert site.where(other) == ("running", "a")
+    assert [domain.uuid for domain in site.drivers["a"].domains() if domain.state == "running"] == [other]
+
+
+def test_partly_local_guest_is_spared_on_a_host_that_reads_as_on(site):
+    site.add_guest(**PARTLY_LOCAL)
+
+    assert site.lose_node() is None
+    assert site.bmc.calls == ["status a"]
+
+
+def test_guest_partly_in_ceph_is_spared_on_a_host_that_stays_on(site):
     site.add_guest(**MIXED)
     site.bmc.on("off", "exit 1")
 

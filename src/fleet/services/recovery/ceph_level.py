@@ -31,8 +31,11 @@ def is_covered(instance: InstanceView, pools: Collection[str]) -> bool:
     return _has_known_disks(instance) and _pools_of(instance).issubset(pools)
 
 
-def is_unharmed(instance: InstanceView, pools: Collection[str]) -> bool:
-    return _has_known_disks(instance) and _pools_of(instance).isdisjoint(pools)
+def may_stay(instance: InstanceView, pools: Collection[str], *, reads_on: bool) -> bool:
+    """Whether a block may leave the guest behind. On a host that is known to be on, it must not end that guest."""
+    if not _has_known_disks(instance) or is_covered(instance, pools):
+        return False
+    return not reads_on or _pools_of(instance).isdisjoint(pools)
 
 
 def why_staying(db: Database, evacuation: Task, instance: InstanceView) -> str | None:

@@ -142,12 +142,14 @@ class Fencer:
         if power is Power.OFF:
             self._fence(lease, outage, [level], is_off=True)
         elif device.ends_with_ceph and not self._block_suffices(outage):
-            self._block(lease, outage, skipped=[KEEPS_POWER])
+            self._block(lease, outage, skipped=[KEEPS_POWER], reads_on=power is Power.ON)
         return True
 
-    def _block(self, lease: LeaderLease, outage: Outage, skipped: Sequence[str] = ()) -> bool:
+    def _block(
+        self, lease: LeaderLease, outage: Outage, skipped: Sequence[str] = (), *, reads_on: bool = False
+    ) -> bool:
         """Go straight to the level `ceph`, if its conditions hold."""
-        if self._objection(lease, outage, is_off=False, blocked_only=True):
+        if self._objection(lease, outage, is_off=False, blocked_only=True, reads_on=reads_on):
             return False
         self._fence(lease, outage, (), is_off=False, skipped=skipped)
         return True
@@ -193,7 +195,8 @@ class Fencer:
         else:
             ended = self._switch_off(lease, fencing, levels, find_objection)
             if ended.power is not Power.OFF and self.devices[name].ends_with_ceph:
-                ended = _continued_with_ceph(ended, find_objection(is_off=False, blocked_only=True))
+                objection = find_objection(is_off=False, blocked_only=True, reads_on=ended.power is Power.ON)
+                ended = _continued_with_ceph(ended, objection)
         if ended.state is FencingState.DONE:
             ctx.fault("reconciler_after_power_off")
             try:
@@ -208,14 +211,22 @@ class Fencer:
         leases.fenced(ctx.database, lease, fencings.finish, ended)
 
     def _objection(
-        self, lease: LeaderLease, seen: Outage, own_fencing_id: str = "", *, is_off: bool, blocked_only: bool = False
+        self,
+        lease: LeaderLease,
+        seen: Outage,
+        own_fencing_id: str = "",
+        *,
+        is_off: bool,
+        blocked_only: bool = False,
+        reads_on: bool = False,
     ) -> str | None:
         """Check all conditions. The ledger is read after the slow ones, so that its facts are fresh."""
         ctx = self.ctx
         name = seen.name
         needed_server = None if is_off else ControlHosts(ctx).why_needed(self.devices[name].runs)
         try:
-            findings = fence_findings.find(ctx, nodes.get(ctx.database, name), is_off=is_off, blocked_only=blocked_only)
+            node = nodes.get(ctx.database, name)
+            findings = fence_findings.find(ctx, node, is_off=is_off, blocked_only=blocked_only, reads_on=reads_on)
         except (Conflict, NoSuch):
             return NOT_DUE
         findings = replace(findings, needed_server=needed_server)

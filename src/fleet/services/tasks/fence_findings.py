@@ -22,7 +22,9 @@ from fleet.services.recovery.domain_comparison import DifferenceKind
 from fleet.services.tasks import evacuate, steps, waiting_replicas
 
 
-def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = False) -> NodeFindings:
+def find(
+    ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = False, reads_on: bool = False
+) -> NodeFindings:
     """The worker is asked last, so that its silence is fresh. Raises Conflict if the node has sent a sample."""
     differences: dict[str, str] = {}
     for compared in observed_domains.nodes(ctx.database, [node.node_id]):
@@ -31,15 +33,15 @@ def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = Fal
     unblockable = blocker.unblockable_pools(ctx).get(node.name, ())
     runs_guest = False
     replicas = []
-    unharmed = []
+    staying = []
     covered_pools = ceph_level.covered_pools(ctx.database, node.name)
     evacuation = plan_evacuation(ctx, node, blocked_only=blocked_only)
     moves = evacuation.moves
     for move in moves:
         instance = instances.get(ctx.database, move.instance_uuid)
         if instance is not None and _may_run(ctx, node, instance):
-            if blocked_only and ceph_level.is_unharmed(instance, covered_pools):
-                unharmed.append(f"{move.name} ({move.why})")
+            if blocked_only and ceph_level.may_stay(instance, covered_pools, reads_on=reads_on):
+                staying.append(f"{move.name} ({move.why})")
                 continue
             waits = waiting_replicas.includes(evacuation, move)
             if waits:
@@ -51,7 +53,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool, blocked_only: bool = Fal
             elif any(disk.pool in unblockable for disk in instance.disks):
                 stuck.append(f"{move.name} ({blocker.NO_KEY})")
     if not runs_guest:  # a fencing would recover nothing
-        stuck += replicas + unharmed
+        stuck += replicas + staying
     findings = NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest, has_instances=bool(moves))
     if not moves or (not is_off and (stuck or not runs_guest)):
         return findings
