@@ -1,7 +1,7 @@
 """Random kills, freezes and partitions of Galera members, under racing clients of three APIs.
 
-`FLEET_TEST_FAULTS` sets their number, and `FLEET_TEST_SOAK_SEED` their order. The test's folder keeps the clients'
-history and the logs of members and APIs.
+`FLEET_TEST_FAULTS` sets their number, and `FLEET_TEST_SOAK_SEED` their order. `var/galera-faults` keeps the
+clients' history and the logs of members and APIs.
 """
 
 import json
@@ -14,6 +14,7 @@ from collections import Counter
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict
 from itertools import pairwise
+from pathlib import Path
 
 import httpx
 import pytest
@@ -38,6 +39,7 @@ from tests.support.racing_clients import (
 
 FAULTS = int(os.environ.get("FLEET_TEST_FAULTS", "100"))
 SEED = int(os.environ.get("FLEET_TEST_SOAK_SEED", random.randrange(10**6)))
+EVIDENCE = Path(__file__).parents[2] / f"var/galera-faults/{SEED}"  # the run removes `tmp_path`
 KINDS = ("kill", "pause", "isolate")
 SETTINGS = {
     "CLAIM_ENFORCEMENT": "hard",
@@ -56,11 +58,12 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(600 + 60 * FAULTS)]
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path, request):
     with GaleraCluster() as started:
         yield started
         for member in started.members:
             shutil.copy(member.folder / "server.log", tmp_path / f"{member.node_name}.log")
+    shutil.copytree(tmp_path, EVIDENCE / request.node.name, ignore=shutil.ignore_patterns("*.sock"), dirs_exist_ok=True)
 
 
 @pytest.fixture
@@ -111,7 +114,7 @@ def clients_of_three_apis(cluster, stage, api_command=()):
 
 
 def test_no_write_is_lost_or_doubled_and_no_rule_broken(cluster, stage):
-    print(f"seed {SEED}; evidence in {stage.folder}")
+    print(f"seed {SEED}; evidence in {EVIDENCE}")
     chance = random.Random(SEED)
     kinds = (list(KINDS) * FAULTS)[:FAULTS]
     chance.shuffle(kinds)
