@@ -20,7 +20,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Source, Sql, to_json
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.records import events, instances, namespaces, operations, snapshot_schedules, watches
@@ -56,6 +56,12 @@ CHANGED_SINCE = Sql(f"""
     SELECT JSON_EXTRACT(payload, '$.changed') FROM events
     WHERE object_type = 'instance' AND object_id = :uuid AND message = '{UPDATED}' AND at > :since
 """)
+LAST_EVENT = Sql(f"""
+    SELECT id, at FROM events WHERE object_type = 'instance' AND object_id = :uuid AND message = '{UPDATED}'
+    ORDER BY id DESC LIMIT 1
+""")
+# After a failover, another event may have the id of one that was never committed.
+EVENT_EXISTS = Sql("SELECT 1 FROM events WHERE id = :id AND at = :at")
 PROTECTION_CHANGED_AT = Sql(f"""
     SELECT at FROM events WHERE object_type = 'instance' AND object_id = :uuid
         AND message IN ('{UPDATED}', '{RECORD_TAKEN}') AND JSON_EXTRACT(payload, '$.after.protected') IS NOT NULL
@@ -70,6 +76,7 @@ class UpdateResult:
     changed: Sequence[str]  # the names of the values that differ
     own_breaks: Sequence[str] = ()  # its new constraints that do not hold on its node
     neighbour_breaks: Sequence[Break] = ()
+    event: Record | None = None  # None: nothing was written
 
     @property
     def breaks_constraints(self) -> bool:
@@ -101,10 +108,12 @@ def update(
         db.fault("api_before_update_commit")
         written = instances.get(conn, uuid)
         assert written is not None
-        return replace(result, after=written)
+        return replace(result, after=written, event=LAST_EVENT.one(conn, uuid=uuid))
 
     def is_committed(conn: Connection, result: UpdateResult) -> bool:
-        return bool(LOCK.scalar(conn, uuid=uuid) == result.after.revision)
+        """The revision cannot tell, because another update may have followed. A repetition would undo that one."""
+        LOCK.first(conn, uuid=uuid)
+        return result.event is not None and bool(EVENT_EXISTS.scalar(conn, **result.event))
 
     try:
         return db.unit_once(work, is_committed)
