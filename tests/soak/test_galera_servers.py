@@ -115,6 +115,12 @@ def stop_in_turn(*hosts):
     return rows
 
 
+def cut_power(hosts):
+    with contextlib.ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(host.crashed())
+
+
 def form(site):
     site.write_inventory(sf_mariadb_mode="galera", sf_mariadb_buffer_pool_mb=64, sf_galera_join_seconds=240)
     use_hosts(site, "c1", "c2")
@@ -184,9 +190,7 @@ def crash_one_of_two(site):
 def start_after_power_cut(site):
     hosts = list(site.hosts.values())
     rows = write(hosts[0])
-    with contextlib.ExitStack() as stack:
-        for host in hosts:
-            stack.enter_context(host.crashed())
+    cut_power(hosts)
     wait_for_cluster(hosts, rows)
 
 
@@ -226,6 +230,51 @@ def restart_majority_during_partition(site):
         *_, rows = stop_in_turn(c2, c3)
         on_all([c2, c3], "systemctl start mariadb")
         assert_waiting([c2, c3])
+    wait_for_cluster(hosts, rows)
+
+
+def resume_member_after_majority_restarted(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    since = c2.run("date +%s")
+    # This lock delays the kill of c1, so that it meets the others first.
+    c1.run("systemd-run --unit delay --property Type=exec flock /var/lib/sf-galera sleep 600")
+    with c1.frozen():
+        wait_for_cluster([c2, c3])
+        *_, rows = stop_in_turn(c2, c3)
+        on_all([c2, c3], "systemctl start mariadb")
+        assert_waiting([c2, c3])
+    wait_until(lambda: "Reversing history" in c3.run(f"journalctl -u mariadb --since @{since}"), "they meet", 120)
+    assert c1.run("timeout 5 mariadb fleet -e \"INSERT INTO notes VALUES ('stale')\" || echo refused") == "refused"
+    start = c1.unit("mariadb", "InvocationID")
+    c1.run("systemctl stop delay")
+    wait_until(lambda: c1.unit("mariadb", "InvocationID") != start, "c1 restarts")
+    assert_waiting(hosts)
+    recover(site, "")
+    wait_for_cluster(hosts, rows)
+
+
+def cut_power_during_copy(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    rows = write(c1)
+    c3.run("/usr/local/sbin/sf-galera erase; systemctl start mariadb")
+    wait_until(c3.path("/var/lib/mysql/.sst/ibdata1").exists, "the copy begins", pause_seconds=0.05)
+    c3.run("systemctl kill --signal STOP mariadb")
+    # The worst case: one file is in place already, and the next boot gives the script's pid to another process.
+    c3.run("cd /var/lib/mysql; mv .sst/ibdata1 .; echo 1 > wsrep_sst.pid")
+    cut_power([c3, c2, c1])
+    wait_for_cluster(hosts, rows)
+
+
+def cut_power_during_schema_change(site):
+    hosts = list(site.hosts.values())
+    rows = write(hosts[0])
+    sql(hosts[0], "CREATE OR REPLACE TABLE slow (id INT PRIMARY KEY); INSERT INTO slow SELECT seq FROM seq_1_to_10000")
+    change = "ALTER TABLE slow ADD hash CHAR(32) AS (MD5(REPEAT(id, 1000000))) STORED"
+    hosts[0].run(f"systemd-run mariadb fleet -e '{change}'")
+    wait_until(lambda: all("0000-0000" in state for state in on_all(hosts, "cat /var/lib/mysql/grastate.dat")), change)
+    cut_power(hosts)
+    assert_waiting(hosts)
+    recover(site, "")
     wait_for_cluster(hosts, rows)
 
 
@@ -299,6 +348,9 @@ def test_cluster_starts_by_itself_and_never_from_older_data(release):
         start_after_clean_stops(site)
         await_newest_member(site)
         restart_majority_during_partition(site)
+        resume_member_after_majority_restarted(site)
+        cut_power_during_copy(site)
+        cut_power_during_schema_change(site)
         lose_newest_disk(site)
         lose_newest_member(site)
         remove_and_rebuild_member(site)
