@@ -1,4 +1,4 @@
-"""Installs docs/operator/checklist.md on three container hosts, with Ceph and the BMCs beside them.
+"""Follows the installation tutorial and the checklist on three container hosts, with Ceph and the BMCs beside them.
 
 `python -m tests.soak.checklist_site` keeps such hosts up until SIGINT or SIGTERM, and prints how to test on them.
 """
@@ -19,10 +19,16 @@ from tests.deploy.container_hosts import REFERENCE, ContainerHost, boot
 from tests.deploy.site import PrivateNetwork
 from tests.deploy.site_ceph import ceph_of
 from tests.deploy.site_power import Power
-from tests.soak.runbooks import blocks
+from tests.soak.runbooks import ROOT, blocks
 from tests.support.bmc import PASSWORD
 
 PAGE = "checklist.md"
+TUTORIAL = "../tutorials/install.md"
+# The tutorial's Debian guest would need minutes to boot here.
+FIRST_GUEST = """
+fleet image add tiny ~/vmlinuz --initrd ~/initramfs
+fleet instance create web --image tiny --cpus 1 --memory 128M --disk 1G --wait
+"""
 KEPT_VARIABLE = "FLEET_TEST_KEPT_SITE"
 PACKAGES = "ceph-common qemu-block-extra fence-agents ipmitool snmp"
 # The hosts share this machine, and have neither KVM, a spare interface nor a package index.
@@ -76,26 +82,38 @@ def shell(site: PrivateNetwork, script: str) -> str:
     return site.run("bash", "-ec", prelude + script)
 
 
-def write_inventory(site: PrivateNetwork) -> None:
-    images.build_wheel(site.inventory)
-    [write] = blocks(PAGE, "2. Write the inventory")
+def write_inventory(site: PrivateNetwork, page: str, heading: str) -> None:
+    [write] = blocks(page, heading)
     shell(site, write)
     inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
-    settings = inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS
-    fence = inventory["hypervisors"]["vars"]["sf_fence"]
-    fence["options"]["cipher"] = 3  # ipmi_sim does not say which ciphers it has
+    values = SMALL_HOSTS | {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
+    fence = inventory["hypervisors"]["vars"].get("sf_fence")
+    if fence:
+        fence["options"]["cipher"] = 3  # ipmi_sim does not say which ciphers it has
+        values["sf_fence"] = fence
     (site.inventory / "group_vars").mkdir(exist_ok=True)
-    values = SMALL_HOSTS | {"sf_cluster_config": settings, "sf_fence": fence}
-    (site.inventory / "group_vars/hypervisors.json").write_text(json.dumps(values))
+    for group in ("control", "hypervisors"):
+        (site.inventory / f"group_vars/{group}.json").write_text(json.dumps(values))
 
 
-def install(site: PrivateNetwork) -> None:
-    write_inventory(site)
-    convert, _ = blocks(PAGE, "3. Apply it")
-    apply = convert.replace("convert-to-galera.yml", "site.yml")  # as the page says for empty machines
-    [check] = blocks(PAGE, "4. Check it")
-    log_in = '(umask 077; ssh c1 cat /var/lib/sf/admin.key > "$FLEET_KEY_FILE")'
-    shell(site, f"{apply}\n{log_in}\n{check}")
+def follow_tutorial(site: PrivateNetwork) -> None:
+    images.build_wheel(site.inventory)
+    write_inventory(site, TUTORIAL, "2. Describe the machines")
+    roll_out, _ = blocks(TUTORIAL, "3. Install")
+    [log_in] = blocks(TUTORIAL, "4. Log in")
+    shell(site, f"cd {ROOT}\n{roll_out}\n{log_in}\n{FIRST_GUEST}")
+
+
+def follow_checklist(site: PrivateNetwork) -> None:
+    def guest_processes() -> list[str]:
+        return [host.run("pgrep qemu-system || true") for host in site.hosts.values()]
+
+    before = guest_processes()
+    write_inventory(site, PAGE, "2. Write the inventory")
+    shell(site, "\n".join([*blocks(PAGE, "3. Apply it"), *blocks(PAGE, "4. Check it")]))
+    assert any(before)
+    assert guest_processes() == before, "the tutorial's guest must keep running"
+    site.hosts["c1"].run(". /etc/sf/admin.sh; fleet instance delete web --wait")
 
 
 @contextlib.contextmanager

@@ -48,7 +48,8 @@ def site():
     with contextlib.ExitStack() as stack:
         site = checklist_site.kept_site(Path(kept)) if kept else stack.enter_context(checklist_site.prepared_machines())
         if not (site.inventory / "secrets/admin.key").exists():
-            checklist_site.install(site)
+            checklist_site.follow_tutorial(site)
+            checklist_site.follow_checklist(site)
         yield site
 
 
