@@ -143,6 +143,11 @@
       register: sf_recorded
       changed_when: sf_recorded.stdout != ''
 
+    - name: Complete the cluster-wide settings
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: late_settings
+
 - name: Record when the certificates expire
   ansible.builtin.import_playbook: _expiries.yml
 

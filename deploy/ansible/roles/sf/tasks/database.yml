@@ -35,5 +35,8 @@
   loop: "{{ sf_cluster_config | sf_changed_settings(sf_settings) }}"
   vars:
     sf_settings: "{{ (sf_stored.stdout | from_json)['items'] if sf_stored.rc | default(1) == 0 else [] }}"
-  changed_when: true
+  register: sf_set
+  changed_when: sf_set.rc == 0
+  # These name what a node offers, which it may get only in this run. late_settings.yml repeats them.
+  failed_when: sf_set.rc != 0 and item[0] | upper not in ['NEW_DISKS_POOL', 'MACHINE_TYPE']
   check_mode: false

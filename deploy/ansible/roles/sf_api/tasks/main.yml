@@ -17,3 +17,8 @@
     name: sf
     tasks_from: backup
   when: sf_manage_services | bool
+
+- name: Complete the cluster-wide settings
+  ansible.builtin.import_role:
+    name: sf
+    tasks_from: late_settings
