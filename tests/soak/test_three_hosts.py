@@ -76,7 +76,8 @@ def guests_on(host):
 
 
 def is_blocked(host):
-    return f"{host.address}:0/32" in checklist_site.shell(host.site, "ceph osd blocklist ls")
+    entries = checklist_site.shell(host.site, "ceph osd blocklist ls").split()
+    return f"{host.address}:0/0" in entries or f"cidr:{host.address}:0/32" in entries
 
 
 @contextlib.contextmanager
@@ -156,6 +157,7 @@ def lose(fleet, host, fault, *, action):
             outage = Outage(round(creates_seconds, 1), round(time.monotonic() - began, 1))
             print(f"\n{fault.__name__} of {host.name}: {outage}, load {os.getloadavg()[0]:.1f}", flush=True)
 
+            assert is_blocked(host)
             assert_blocks_survived(fleet, synced)
             # The dead host may have got this create, before it was missing.
             wait_until(lambda: fleet.api.instances.get(created.uuid).state == "running", "the new guest runs")
