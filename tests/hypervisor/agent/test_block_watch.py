@@ -1,5 +1,8 @@
 """A real guest on a real Ceph that first falls silent, and then blocks the host. There is no control plane."""
 
+import subprocess
+from unittest.mock import patch
+
 import pytest
 
 from fleet.agent.block_watch import BlockWatch
@@ -50,5 +53,7 @@ def test_guest_outlasts_a_silent_ceph_and_ends_with_a_block(ceph, ceph_uris, tmp
     ceph.run("ceph", "osd", "blocklist", "range", "rm", "127.0.0.1/32")
     wait_until(lambda: not pool.probe().offline, seconds=60, what="the pool's return")
     driver.start(UUID)
+    with patch.object(subprocess, "Popen", side_effect=AssertionError("a fresh probe must spare the question")):
+        assert not pool.is_blocked()
     watch.step()
     assert [domain.state for domain in driver.domains()] == [DomainState.RUNNING]
