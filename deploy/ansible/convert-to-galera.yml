@@ -45,3 +45,6 @@
 
 - name: Give the daemons the addresses of all members
   ansible.builtin.import_playbook: _release.yml
+
+- name: Check migration between the hypervisors
+  ansible.builtin.import_playbook: _pairs.yml
