@@ -29,6 +29,7 @@ pytestmark = pytest.mark.timeout(3600)
 GUESTS_SECONDS_MAX = 90
 CREATES_SECONDS_MAX = 30
 LOAD_SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "1800"))
+LOAD_PAUSE_SECONDS = 20  # each boot under emulation takes a whole core
 PARTITION = """
 table inet partition {{
     chain input {{ type filter hook input priority 0; ip saddr {{ {peers} }} drop; }}
@@ -267,26 +268,24 @@ def test_median_of_five_power_cuts_meets_the_goals(fleet):
 
 
 def test_creates_and_migrations_fence_nothing(fleet):
+    """The new guests migrate live. Those that write blocks stay, one on each host, for the reason in `move_to`."""
+    for guest, host in zip(fleet.guests, fleet.hosts, strict=True):
+        guest.move_to(host)
+    instances = fleet.api.instances
     fencings = fleet.fencings()
     end = time.monotonic() + LOAD_SECONDS
 
-    def create_and_delete():
-        count = 0
-        while time.monotonic() < end:
-            created = fleet.api.instances.create(f"load-{count}", **SMALL_GUEST).wait()
-            fleet.api.instances.delete(created).wait()
-            count += 1
-        return count
-
-    with ThreadPoolExecutor() as pool:
-        creates = pool.submit(create_and_delete)
-        migrations = 0
-        while time.monotonic() < end and not creates.done():
-            guest = fleet.guests[migrations % len(fleet.guests)]
-            guest.move_to(fleet.hosts[fleet.hosts.index(guest.host) - 1])
-            migrations += 1
-        print(f"\n{creates.result()} creates and {migrations} migrations in {LOAD_SECONDS} s", flush=True)
+    count = 0
+    while time.monotonic() < end:
+        created = instances.create(f"load-{count}", **SMALL_GUEST).wait()
+        instances.migrate(created).wait(300)
+        assert instances.get(created.uuid).node != created.node
+        instances.delete(created).wait()
+        count += 1
+        time.sleep(LOAD_PAUSE_SECONDS)
+    print(f"\n{count} guests were created, migrated and deleted in {LOAD_SECONDS} s", flush=True)
 
     assert fleet.fencings() == fencings
     for guest in fleet.guests:
+        assert guest.is_writing()
         assert guest.blocks.stop() == guest.blocks.moment()

@@ -53,8 +53,11 @@ class Guest:
             self.blocks.start(self.blocks.moment(), pause_seconds=1)
 
     def move_to(self, host: ContainerHost) -> None:
+        """Without KVM, QEMU 7.2 can lose a running guest's writes to its memory (docs/reference/versions.md)."""
         if self.host is not host:
+            self.host.run(f"virsh suspend {self.uuid}")
             self.fleet.api.instances.migrate(self.name, node=host.name).wait(300)
+            host.run(f"virsh resume {self.uuid}")
             self.find()
 
 
