@@ -213,6 +213,16 @@ table(
 )
 
 table(
+    "namespace_quotas",
+    column("namespace", Name, primary_key=True),
+    column("limits", JSON),  # by dimension or resource
+    *amounts("used_", DIMENSIONS),
+    column("used_resources", JSON),
+    column("updated_at", Moment),  # of the limits
+    since=27,
+)
+
+table(
     "cluster_capacity",
     column("id", Integer, primary_key=True, autoincrement=False),
     *amounts("total_"),
@@ -445,6 +455,7 @@ table(
     column("operation_uuid", Uuid, null=True, since=13),  # of an incoming charge: the move that holds it
     column("holdings", JSON, null=True, since=19),  # of `node_resources`; NULL: none
     *amounts("exclusive_", EXCLUSIVE_DIMENSIONS, since=20),  # dedicated vCPUs and huge pages, for its claim
+    column("spare_disk_gb", Amount, "0", since=27),  # the second copy of a disk that moves; no quota counts it
     sa.UniqueConstraint("instance_uuid", "role"),
     index("node_id", "placed_at"),
     index("payer"),

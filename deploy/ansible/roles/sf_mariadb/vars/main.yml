@@ -69,6 +69,7 @@ sf_mariadb_table_grants:
   namespace_claims: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   # The reconciler removes expired keys. It cannot read or write a hash.
   namespace_keys: &keys {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}
+  namespace_quotas: {api: *all, reconciler: [SELECT, UPDATE]}
   # An update of created_at locks the namespace.
   namespaces: {api: *no_delete, reconciler: [SELECT, UPDATE:created_at]}
   node_blocks: {api: *no_delete, reconciler: *no_delete}

@@ -1,0 +1,30 @@
+"""What tenants may use: quotas, networks and ceilings. Earlier releases ignore all of it."""
+
+from alembic import op
+from sqlalchemy import JSON, BigInteger, Column, String
+
+from fleet.ledger.db.schema import TABLE_OPTIONS
+
+revision = "r0027"
+down_revision = "r0026"
+
+
+def upgrade() -> None:
+    op.create_table(
+        "namespace_quotas",
+        Column("namespace", String(63), primary_key=True),
+        Column("limits", JSON, nullable=False),
+        Column("used_cpus", BigInteger, nullable=False, server_default="0"),
+        Column("used_memory_mb", BigInteger, nullable=False, server_default="0"),
+        Column("used_disk_gb", BigInteger, nullable=False, server_default="0"),
+        Column("used_instances", BigInteger, nullable=False, server_default="0"),
+        Column("used_resources", JSON, nullable=False),
+        Column("updated_at", BigInteger, nullable=False),
+        **TABLE_OPTIONS,
+    )
+    op.add_column("charges", Column("spare_disk_gb", BigInteger, nullable=False, server_default="0"))
+
+
+def downgrade() -> None:
+    op.drop_column("charges", "spare_disk_gb")
+    op.drop_table("namespace_quotas")
