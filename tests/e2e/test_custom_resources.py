@@ -149,7 +149,7 @@ def test_quotas(fleet: Fleet, admin: As, name: str) -> None:
     for change, limit in (("+2", 6), ("-1", 5)):
         changed = fleet("claim", "update", name, "--resource", f"gpus={change}", "--json")
         assert changed.json["limit_resources"] == {"gpus": limit, name: 2}
-    assert "has no quota on seat" in fleet("claim", "update", name, "--resource", "seat=+1").err
+    assert "has no limit on seat" in fleet("claim", "update", name, "--resource", "seat=+1").err
     assert fleet("claim", "update", name, "--resource", "gpus=", "--json").json["limit_resources"] == {name: 2}
     for command in (("claim", "show", name), ("namespace", "show", name)):
         assert [name, "2", "2", "0"] in [line.split()[:4] for line in fleet(*command).out.splitlines()]

@@ -58,6 +58,6 @@ def resized_resources(texts: Sequence[str] | None, read_instance: Callable[[], M
     return resource_fields(texts, "custom_resources", removes=True, read_current=read_held)
 
 
-def quotas_of(answer: Mapping[str, Any]) -> list[tuple[str, int, int]]:
-    """Return the name, use and limit of each quota of a claim or a namespace. compat(0.2.0): its API has none."""
+def resource_limits_of(answer: Mapping[str, Any]) -> list[tuple[str, int, int]]:
+    """Return the name, use and limit of each resource of a claim or a namespace. compat(0.2.0): its API has none."""
     return [(name, answer["used_resources"][name], limit) for name, limit in answer.get("limit_resources", {}).items()]

@@ -17,7 +17,7 @@ class RotateOptions(TypedDict, total=False):
 
 
 class ClaimChanges(TypedDict, total=False):
-    """With `expires_in_seconds=None`, the claim never expires. In `limit_resources`, None removes a quota."""
+    """With `expires_in_seconds=None`, the claim never expires. In `limit_resources`, None removes a limit."""
 
     limit_cpus: int
     limit_memory_mb: int

@@ -30,7 +30,7 @@ BUILT_IN: Final = {
     HUGE_PAGES: "--huge-pages (huge_pages_mb)",
     **dict.fromkeys(("instances", "demand", CELL_MEMORY, LOCKED_MEMORY), ""),
 }
-BUILT_IN_WITH_QUOTA: Final = frozenset({GPUS, CORES, HUGE_PAGES})
+BUILT_IN_WITH_LIMIT: Final = frozenset({GPUS, CORES, HUGE_PAGES})
 
 NameCheck = Callable[[str], str | None]
 
@@ -39,11 +39,11 @@ def is_custom(name: str) -> bool:
     return declared_name_problem(name) is None
 
 
-def can_have_quota(name: str) -> bool:
+def can_have_limit(name: str) -> bool:
     pool = storage_pools.pool_of(name)
     if pool is not None:
         return storage_pools.is_pool_name(pool)
-    return name in BUILT_IN_WITH_QUOTA or is_custom(name)
+    return name in BUILT_IN_WITH_LIMIT or is_custom(name)
 
 
 def declared_name_problem(name: str) -> str | None:
@@ -62,7 +62,7 @@ def _requested_name_problem(name: str) -> str | None:
 def _limited_name_problem(name: str) -> str | None:
     if storage_pools.pool_of(name) == DEFAULT_POOL:
         return f"the limit of the pool {DEFAULT_POOL} is --disk (limit_disk_gb)"
-    return None if can_have_quota(name) else declared_name_problem(name)
+    return None if can_have_limit(name) else declared_name_problem(name)
 
 
 def check_amounts(

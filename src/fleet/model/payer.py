@@ -1,4 +1,4 @@
-"""Who pays for a growth, and what the guards of a claim, its quotas and the cluster say to it.
+"""Who pays for a growth, and what the guards of a quota, a claim and the cluster say to it.
 
 The ledger's guards decide. `Payer` predicts them, also for claims and nodes that a remedy has changed.
 """
@@ -41,7 +41,7 @@ class Headroom:
         return replace(self, limit=limits)
 
 
-def hard_quotas(limits: Mapping[str, int], root_pool: str) -> dict[str, int]:
+def hard_resource_limits(limits: Mapping[str, int], root_pool: str) -> dict[str, int]:
     """A root disk outside `default` escapes `limit_disk_gb`, so a missing limit on its pool counts as 0."""
     completed = dict(limits)
     if root_pool != DEFAULT_POOL:
@@ -49,7 +49,7 @@ def hard_quotas(limits: Mapping[str, int], root_pool: str) -> dict[str, int]:
     return completed
 
 
-def quota_figures(
+def resource_figures(
     limits: Mapping[str, int], used: Mapping[str, int], added: Mapping[str, int]
 ) -> tuple[DimensionFigure, ...]:
     """Compare the limited resources of which something is added."""
@@ -125,7 +125,7 @@ class Claim:
     limit: Amounts
     used: Amounts
     exclusive: Amounts  # counts against the limit too
-    quotas: Mapping[str, int]
+    resource_limits: Mapping[str, int]
     held: Mapping[str, int]  # by its namespace, of every resource
 
     @property
@@ -168,8 +168,8 @@ class Payer:
         limits = {name: getattr(claim.limit, name) if claim.is_hard else None for name in CLUSTER_DIMENSIONS}
         headroom = Headroom(limits, (claim.used + claim.exclusive).as_dict())
         figures = headroom.figures((bill.change + bill.exclusive).floored(), grows=bill.checks_only_increases)
-        quotas = hard_quotas(claim.quotas, bill.root_pool) if claim.is_hard else {}
-        return figures + quota_figures(quotas, claim.held, bill.resources)
+        resources = hard_resource_limits(claim.resource_limits, bill.root_pool) if claim.is_hard else {}
+        return figures + resource_figures(resources, claim.held, bill.resources)
 
     def denials(self, bill: Bill) -> list[Denial]:
         """Return the guards that refuse, in the order in which the ledger asks them."""
@@ -220,17 +220,19 @@ class Payer:
         return replace(self.unclaimed, limit=limits)
 
     def lacking_to_grant(self, limits: Mapping[str, int], reserve: Mapping[str, int]) -> dict[str, int]:
-        """Return what the cluster lacks for these higher limits of the claim. A quota reserves nothing."""
+        """Return what the cluster lacks for these higher limits of the claim. Resources reserve nothing."""
         left = self.with_limits(limits).beside(reserve).left
         return {name: -amount for name, amount in left.items() if name in limits and amount is not None and amount < 0}
 
     def with_limits(self, limits: Mapping[str, int]) -> Self:
-        """Set limits and quotas of the claim."""
+        """Set limits of the claim."""
         claim = self.claim
         assert claim is not None
         sizes = {name: limit for name, limit in limits.items() if name in CLUSTER_DIMENSIONS}
-        quotas = {name: limit for name, limit in limits.items() if name not in sizes}
-        return self._with_claim(replace(claim, limit=replace(claim.limit, **sizes), quotas={**claim.quotas, **quotas}))
+        resources = {name: limit for name, limit in limits.items() if name not in sizes}
+        return self._with_claim(
+            replace(claim, limit=replace(claim.limit, **sizes), resource_limits={**claim.resource_limits, **resources})
+        )
 
     def with_less_use(self, amounts: Mapping[str, int]) -> Self:
         """Take away instances of the claim's namespace."""

@@ -11,7 +11,7 @@ from fleet.terraform.problems import Problem, exists_already, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
 
 LIMITS: Final = ("limit_cpus", "limit_memory_mb", "limit_disk_gb")
-QUOTAS: Final = "limit_resources"
+RESOURCE_LIMITS: Final = "limit_resources"
 LIFETIME: Final = "expires_in_seconds"
 
 
@@ -22,7 +22,7 @@ class ClaimResource(FleetResource):
         Argument("limit_cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
         Argument("limit_memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
         Argument("limit_disk_gb", NUMBER, Change.IN_PLACE, "Disk in GiB"),
-        Argument(QUOTAS, NUMBER_MAP, Change.IN_PLACE, "Quotas by resource, such as `gpus`", {}, without_nulls),
+        Argument(RESOURCE_LIMITS, NUMBER_MAP, Change.IN_PLACE, "Limits by resource, such as `gpus`", {}, without_nulls),
         Argument(LIFETIME, NUMBER, Change.IN_PLACE, "Counted from the apply that sets it; default: never", 0),
     )
     OUTPUTS = (
@@ -48,7 +48,7 @@ class ClaimResource(FleetResource):
             claim = self.connection.client.claims.create(
                 namespace,
                 expires_in_seconds=planned[LIFETIME] or None,
-                limit_resources=without_nulls(planned[QUOTAS]),
+                limit_resources=without_nulls(planned[RESOURCE_LIMITS]),
                 **limits,
             )
         except Conflict as refusal:
@@ -66,17 +66,17 @@ class ClaimResource(FleetResource):
         actual = _state_of(claim)
         if actual[LIFETIME] and current[LIFETIME]:  # fleet stores only the end, and an extension is no drift
             actual[LIFETIME] = current[LIFETIME]
-        if actual[QUOTAS] == without_nulls(current[QUOTAS]):
-            actual[QUOTAS] = current[QUOTAS]
+        if actual[RESOURCE_LIMITS] == without_nulls(current[RESOURCE_LIMITS]):
+            actual[RESOURCE_LIMITS] = current[RESOURCE_LIMITS]
         return actual
 
     @reporting
     def update(self, ctx: UpdateContext, current: State, planned: State) -> State:
         changes = {name: planned[name] for name in LIMITS if planned[name] != current[name]}
-        old_quotas = without_nulls(current[QUOTAS])
-        new_quotas = without_nulls(planned[QUOTAS])
-        if new_quotas != old_quotas:
-            changes[QUOTAS] = dict.fromkeys(old_quotas) | new_quotas
+        old_resources = without_nulls(current[RESOURCE_LIMITS])
+        new_resources = without_nulls(planned[RESOURCE_LIMITS])
+        if new_resources != old_resources:
+            changes[RESOURCE_LIMITS] = dict.fromkeys(old_resources) | new_resources
         if planned[LIFETIME] != current[LIFETIME]:
             changes[LIFETIME] = planned[LIFETIME] or None
         if not changes:  # a value has only become sensitive
@@ -115,7 +115,7 @@ def _state_of(claim: Claim) -> State:
         "id": claim.uuid,
         "namespace": claim.namespace,
         **{name: getattr(claim, name) for name in LIMITS},
-        QUOTAS: claim.limit_resources,
+        RESOURCE_LIMITS: claim.limit_resources,
         LIFETIME: lifetime,
         "expires_at": claim.raw["expires_at"],
         "expired": claim.expired,

@@ -240,10 +240,12 @@ def test_a_stop_is_advised_only_if_the_resize_then_succeeds(site):
     uuid = stopped(site, **DEDICATED)
     fleet_setup.execute(site.db, "UPDATE instances SET state = 'running'")
 
-    fitting, over_quota, too_large = (post(site, f"/{uuid}/resize", cpus=cpus).json()["detail"] for cpus in (4, 6, 8))
+    fitting, over_resources, too_large = (
+        post(site, f"/{uuid}/resize", cpus=cpus).json()["detail"] for cpus in (4, 6, 8)
+    )
 
     assert fitting.endswith("; stop it first")
-    assert "dedicated-cpus" in over_quota.partition("a stop alone would not help: ")[2]
+    assert "dedicated-cpus" in over_resources.partition("a stop alone would not help: ")[2]
     assert "a stop alone would not help: " in too_large
 
 

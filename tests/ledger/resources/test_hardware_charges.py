@@ -10,7 +10,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.claims import claim_grants, claim_views, quotas
+from fleet.ledger.claims import claim_grants, claim_views, resource_limits
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.ledger.plan import Plan
@@ -355,12 +355,12 @@ def test_locked_memory_of_others_counts_only_under_a_claim(db):
     node_id = node(db)
     for _ in range(2):
         admitted(db, ask(node_id, {"dedicated": True}))
-    assert quotas.most_locked_by_other_mb(db, "other") == 0
+    assert resource_limits.most_locked_by_other_mb(db, "other") == 0
 
     claim_setup.granted(db, NAMESPACE, 4, 2000, 0)
 
-    assert quotas.most_locked_by_other_mb(db, "other") == 2000
-    assert quotas.most_locked_by_other_mb(db, NAMESPACE) == 0
+    assert resource_limits.most_locked_by_other_mb(db, "other") == 2000
+    assert resource_limits.most_locked_by_other_mb(db, NAMESPACE) == 0
 
 
 def test_confined_vcpus_follow_a_resize_and_spread_a_batch(db):

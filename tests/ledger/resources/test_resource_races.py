@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges, holdings, quota_guard
+from fleet.ledger.capacity import charges, claim_resource_guard, holdings
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
 from fleet.model import supply
@@ -71,7 +71,7 @@ def test_nothing_is_oversold(maria: Database) -> None:
 def test_without_the_guard_everything_is_oversold(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supply, "available", lambda one, _held: one.total)
     monkeypatch.setattr(holdings, "TAKE", holdings.TAKE_ANYWAY)
-    monkeypatch.setattr(quota_guard, "check", lambda *_args: {})
+    monkeypatch.setattr(claim_resource_guard, "check", lambda *_args: {})
 
     assert oversold(maria, 20).keys() == MOST_IN_FLEET.keys()
 

@@ -32,7 +32,7 @@ class ClaimBody(StrictModel):
     limit_disk_gb: Limit
     limit_resources: LimitChanges = Field(
         default_factory=dict,
-        description="Quotas on `gpus`, `dedicated-cpus`, `huge-pages-mb`, `pool/NAME` (GiB) and custom resources; "
+        description="Limits on `gpus`, `dedicated-cpus`, `huge-pages-mb`, `pool/NAME` (GiB) and custom resources; "
         "they reserve nothing",
     )
     expires_in_seconds: Lifetime | None = Field(description="null: never")
@@ -46,7 +46,7 @@ class ClaimFields(StrictModel):
     limit_memory_mb: Limit = Field(default_factory=int)
     limit_disk_gb: Limit = Field(default_factory=int)
     limit_resources: LimitChanges = Field(
-        default_factory=dict, description="Quotas by name; null removes one, and those that are not named stay"
+        default_factory=dict, description="Limits by name; null removes one, and those that are not named stay"
     )
     expires_in_seconds: Lifetime | None = Field(default_factory=int, description="null: never")
 

@@ -62,16 +62,16 @@ class NamespaceAnswer(ResponseModel):
 
     name: str
     created_at: Timestamp
-    limit_cpus: int | None = source("quota.limits.cpus", None)
-    limit_memory_mb: int | None = source("quota.limits.memory_mb", None)
-    limit_disk_gb: int | None = source("quota.limits.disk_gb", None)
-    used_cpus: int = source("quota.used.cpus")
-    used_memory_mb: int = source("quota.used.memory_mb")
-    used_disk_gb: int = source("quota.used.disk_gb")
-    limit_resources: dict[str, int] = source("quota.limit_resources", description="quotas on GPUs and custom resources")
-    used_resources: dict[str, int] = source("quota.used_resources", description="of those that have a quota")
-    claim_enforcement: str | None = source("quota.enforcement", description="`hard` refuses growth beyond the limits")
-    claim_expires_at: Timestamp | None = source("quota.expires_at", description="also null if it never expires")
+    limit_cpus: int | None = source("use.limits.cpus", None)
+    limit_memory_mb: int | None = source("use.limits.memory_mb", None)
+    limit_disk_gb: int | None = source("use.limits.disk_gb", None)
+    used_cpus: int = source("use.used.cpus")
+    used_memory_mb: int = source("use.used.memory_mb")
+    used_disk_gb: int = source("use.used.disk_gb")
+    limit_resources: dict[str, int] = source("use.limit_resources", description="of its claim")
+    used_resources: dict[str, int] = source("use.used_resources", description="of those that have a limit")
+    claim_enforcement: str | None = source("use.enforcement", description="`hard` refuses growth beyond the limits")
+    claim_expires_at: Timestamp | None = source("use.expires_at", description="also null if it never expires")
 
 
 class KeyAnswer(ResponseModel):
@@ -128,8 +128,8 @@ def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> 
     The use of one that has more than 100 instances and no claim may be a minute old.
     """
     found = namespaces.listing(ctx.database, caller, paging.limit + 1, paging.last_name())
-    quotas = claims.quotas_of(ctx.database, caller, [view.name for view in found], exact=False)
-    return paging.page(found, lambda view: NamespaceAnswer.of(view, quota=quotas[view.name]), lambda view: view.name)
+    uses = claims.uses_of(ctx.database, caller, [view.name for view in found], exact=False)
+    return paging.page(found, lambda view: NamespaceAnswer.of(view, use=uses[view.name]), lambda view: view.name)
 
 
 @router.post("/namespaces", operation_id="namespace_create", status_code=201, responses=errors(409, 422))
@@ -139,7 +139,7 @@ def create_namespace(
     """Create a namespace. Admin only."""
     response.headers["Location"] = f"/auth/namespaces/{body.name}"
     created = namespaces.create(ctx.database, caller, body.name, retry_key)
-    return NamespaceAnswer.of(created, quota=claims.Quota(used=Amounts()))
+    return NamespaceAnswer.of(created, use=claims.NamespaceUse(used=Amounts()))
 
 
 @router.get("/namespaces/{namespace}", operation_id="namespace_show", responses=errors(404))
@@ -147,7 +147,7 @@ def create_namespace(
 def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
     """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
     found = namespaces.get(ctx.database, caller, namespace)
-    return NamespaceAnswer.of(found, quota=claims.quotas_of(ctx.database, caller, [namespace])[namespace])
+    return NamespaceAnswer.of(found, use=claims.uses_of(ctx.database, caller, [namespace])[namespace])
 
 
 @router.delete(

@@ -14,7 +14,7 @@ from fleet.cli.name_notes import namespace_suggestion
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.refusal_text import reworded
-from fleet.cli.resource_option import quotas_of, resource_fields, resource_option
+from fleet.cli.resource_option import resource_fields, resource_limits_of, resource_option
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
 from fleet.client import ApiError, ClientError, NotFound
@@ -28,11 +28,11 @@ NEVER: Final = "never"
 Uuid = Annotated[str | None, Argument(help="The claim's uuid")]
 
 
-class _Quotas(dict[str, int]):
-    """A resource without a quota is unlimited, so there is nothing to add to."""
+class _ResourceLimits(dict[str, int]):
+    """A resource without a limit is unlimited, so there is nothing to add to."""
 
     def __missing__(self, name: str) -> int:
-        raise Misused(f"the claim has no quota on {name} to change", f"set one with --resource {name}=N")
+        raise Misused(f"the claim has no limit on {name} to change", f"set one with --resource {name}=N")
 
 
 def _lifetime(text: str) -> int | str:
@@ -58,7 +58,7 @@ def create(
     expires_in: Annotated[Any, EXPIRES_IN],
     resource: Annotated[
         list[str] | None,
-        resource_option("A quota on gpus, dedicated-cpus, huge-pages-mb, a custom resource or a pool: pool/bulk=500G"),
+        resource_option("A limit on gpus, dedicated-cpus, huge-pages-mb, a custom resource or a pool: pool/bulk=500G"),
     ] = None,
 ) -> None:
     """Reserve capacity for a namespace. Its existing instances count against the claim."""
@@ -79,7 +79,7 @@ def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help=
     for claim in claims:
         amounts = [(name, claim[f"used_{name}"], claim[f"limit_{name}"]) for name in FLAGS]
         claim.update({f"{name}_used/limit": f"{used}/{limit}" for name, used, limit in amounts})
-        amounts += quotas_of(claim)
+        amounts += resource_limits_of(claim)
         claim["over"] = ", ".join(f"{name} +{used - limit}" for name, used, limit in amounts if used > limit)
         claim["expires_at"] = claim["expires_at"] or NEVER
         if claim["namespace_deleted_at"]:
@@ -107,7 +107,7 @@ def update(
     disk: Annotated[Any, NEW_DISK] = None,
     expires_in: Annotated[Any, EXPIRES_IN] = None,
     resource: Annotated[
-        list[str] | None, resource_option("A quota, or a change such as gpus=+1; NAME= removes it", signed=True)
+        list[str] | None, resource_option("A limit, or a change such as gpus=+1; NAME= removes it", signed=True)
     ] = None,
 ) -> None:
     """Resize or extend a claim, by default the active one. The given values change atomically."""
@@ -122,7 +122,7 @@ def update(
             resource,
             "limit_resources",
             removes=True,
-            read_current=lambda: _Quotas(cli.api.get(path).get("limit_resources", {})),
+            read_current=lambda: _ResourceLimits(cli.api.get(path).get("limit_resources", {})),
         )
         _print_claim(cli.output, cli.api.request("PUT", path, body))
 
@@ -182,7 +182,7 @@ def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
     fields |= dict.fromkeys(("warnings", "limit_resources", "used_resources"))
     output.record({name: value for name, value in fields.items() if name not in AMOUNTS and value is not None})
     rows = [{"dimension": name, "limit": claim[f"limit_{name}"], "used": claim[f"used_{name}"]} for name in FLAGS]
-    rows += [{"dimension": name, "limit": limit, "used": used} for name, used, limit in quotas_of(claim)]
+    rows += [{"dimension": name, "limit": limit, "used": used} for name, used, limit in resource_limits_of(claim)]
     if claim["coverage_state"] == "active":
         for row in rows:
             row.update(left=max(0, row["limit"] - row["used"]), over=max(0, row["used"] - row["limit"]))

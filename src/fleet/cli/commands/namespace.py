@@ -8,7 +8,7 @@ from typer import Argument, Option
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.resource_option import quotas_of
+from fleet.cli.resource_option import resource_limits_of
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
 from fleet.client import ApiError
@@ -61,7 +61,7 @@ def show(cli: CliContext, name: Namespace) -> None:
         used = namespace[f"used_{dimension}"]
         left = None if limit is None else max(0, limit - used)
         rows.append({"dimension": dimension, "limit": limit, "used": used, "left": left})
-    for dimension, used, limit in quotas_of(namespace):
+    for dimension, used, limit in resource_limits_of(namespace):
         rows.append({"dimension": dimension, "limit": limit, "used": used, "left": max(0, limit - used)})
     cli.output.text()
     cli.output.listing(rows, ("dimension", "limit", "used", "left"))

@@ -9,7 +9,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
     4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
-    6. claims, by uuid    guard: only under hard enforcement; then their quotas
+    6. claims, by uuid    guard: only under hard enforcement; then their limits on resources
     7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
 Each step returns a value (`one_admission.py`).
@@ -29,13 +29,13 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger import plan_rows
 from fleet.ledger.capacity import (
     charges,
+    claim_resource_guard,
     failure_reserve,
     locked_memory,
     locked_rules,
     lost_overcommit,
     moves,
     payer,
-    quota_guard,
     resize_charge,
     storages,
     supply_guard,
@@ -147,10 +147,10 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     `Rollback`, and the caller must roll back.
     """
     paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans)
-    over_quota = quota_guard.check(conn, paid)
+    over_resources = claim_resource_guard.check(conn, paid)
     lost_overcommit.check(conn, paid)
     outcomes = {
-        admission.growth.instance_uuid: admission.outcome(payment, over_quota.get(admission, ()))
+        admission.growth.instance_uuid: admission.outcome(payment, over_resources.get(admission, ()))
         for admission, payment in paid.items()
     }
     if any(admission.keeps_reserve for admission in paid):  # only under SURVIVE=node

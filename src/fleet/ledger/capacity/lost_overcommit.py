@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import cluster, payer
 from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.capacity.release import LOCK_CLUSTER
-from fleet.ledger.claims import claim_charges, quotas
+from fleet.ledger.claims import claim_charges, resource_limits
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.plan import GuardRefused, Rollback
 from fleet.ledger.records import cluster_config
@@ -60,7 +60,7 @@ def check_claims(conn: Connection, paid: Mapping[Admission, Payment], unclaimed_
     for uuid, admissions in _by_claim(paid).items():
         claim = claim_charges.READ.one(conn, uuid=uuid)
         ratio = cluster_config.load(conn).ram_overcommit_ratio
-        locked_mb = quotas.held(conn, claim["namespace"])[LOCKED_MEMORY]
+        locked_mb = resource_limits.held(conn, claim["namespace"])[LOCKED_MEMORY]
         taken = sum((admission.growth.paid + admission.supplied.lost_for_good for admission in admissions), Amounts())
         figure = overcommit_figure(
             limit_mb=claim["limit_memory_mb"],
@@ -73,7 +73,9 @@ def check_claims(conn: Connection, paid: Mapping[Admission, Payment], unclaimed_
             figure = other_claims_figure(
                 added_loss_mb=added_loss_mb,
                 unclaimed_mb=unclaimed_mb,
-                lost_by_other_mb=lost_overcommit_mb(quotas.most_locked_by_other_mb(conn, claim["namespace"]), ratio),
+                lost_by_other_mb=lost_overcommit_mb(
+                    resource_limits.most_locked_by_other_mb(conn, claim["namespace"]), ratio
+                ),
             )
         if figure.exceeded:
             raise Rollback(Refused(admissions[0].growth.node_id, Stage.CLUSTER, (figure,)))

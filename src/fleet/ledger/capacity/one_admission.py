@@ -142,11 +142,11 @@ class Admission:
             events += locked_neighbours.events_of(growth.instance_uuid, name, self.breaks)
         return replace(self.plan, events=tuple(events))
 
-    def outcome(self, payment: Payment, over_quota: tuple[DimensionFigure, ...]) -> Admitted:
+    def outcome(self, payment: Payment, over_resources: tuple[DimensionFigure, ...]) -> Admitted:
         return Admitted(
             node_id=self.growth.node_id,
             payer=payment.claim,
-            over_claim=payment.over + over_quota,
+            over_claim=payment.over + over_resources,
             unguarded=not self.node.has_row,
             gpu_uuids=self.supplied.gpu_uuids,
             breaks=self.breaks,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity.cluster import by_dimension, headroom
-from fleet.ledger.claims import quotas
+from fleet.ledger.claims import resource_limits
 from fleet.ledger.claims.claim_views import NEVER_US
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, from_row
@@ -80,8 +80,8 @@ def read(db: Database) -> Figures:
 
 
 def _claim_figures(conn: Connection, row: Record) -> ClaimFigures:
-    limits = quotas.limits_of(row)
-    used = quotas.use(conn, row["namespace"], limits)
+    limits = resource_limits.limits_of(row)
+    used = resource_limits.use(conn, row["namespace"], limits)
     return from_row(ClaimFigures, row, limits=by_dimension(row, "limit") | limits, used={**headroom(row).used, **used})
 
 

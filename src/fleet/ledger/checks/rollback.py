@@ -157,7 +157,7 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0019",
-        name="quotas on resources",
+        name="a claim's limits on resources",
         users=Sql("""
             SELECT namespace, '' AS name, uuid FROM namespace_claims
             WHERE limit_resources IS NOT NULL AND folded = 0 AND expires_at > {now} ORDER BY namespace LIMIT :limit

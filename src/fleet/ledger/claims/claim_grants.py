@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from fleet.ledger.capacity import cluster, failure_reserve
-from fleet.ledger.claims import claim_charges, claim_views, quotas, rehome
+from fleet.ledger.claims import claim_charges, claim_views, rehome, resource_limits
 from fleet.ledger.claims.claim_charges import overage
 from fleet.ledger.claims.claim_views import NEVER_US, ClaimView, expiry_text, view_of
 from fleet.ledger.db.database import Database
@@ -127,8 +127,8 @@ def grant(
 ) -> Granted | ClaimRefused:
     """Reserve `limits` for a namespace under a new `uuid`. An idempotency key in use also gives `claim_exists`."""
     expiry = _expiry_values(lifetime)
-    column = quotas.column_of(resources or {})
-    about_quotas = {"limit_resources": resources} if resources else {}
+    column = resource_limits.column_of(resources or {})
+    about_resources = {"limit_resources": resources} if resources else {}
 
     def work(conn: Connection) -> Granted:
         idempotency.keep(conn, keyed, {})  # the key comes first in the lock order; its answer follows below
@@ -142,9 +142,14 @@ def grant(
         claim = view_of(conn, claim_charges.READ.one(conn, uuid=uuid))
         if keyed is not None:
             idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, claim.as_dict()))
-        request = {"claim": uuid, **columns_of(limit=limits), **about_quotas, "expires_in_seconds": expiry["seconds"]}
+        request = {
+            "claim": uuid,
+            **columns_of(limit=limits),
+            **about_resources,
+            "expires_in_seconds": expiry["seconds"],
+        }
         events.record(conn, "namespace", namespace, "create namespace claim request from REST API", request, by=by)
-        payload = {**figures, **about_quotas, "charges": paid["charges"], "expires_at": claim.expires_at}
+        payload = {**figures, **about_resources, "charges": paid["charges"], "expires_at": claim.expires_at}
         events.record(conn, "claim", uuid, "db record created", payload, by=by)
         _Reservation(limits, overage(figures), amounts_of(paid), is_new=True).apply(conn)
         return claim
@@ -173,7 +178,7 @@ def change(
 ) -> Granted | ClaimRefused:
     """Set the given limits, and the expiry counted from now. One dimension may grow while another shrinks.
 
-    In `resources`, None removes a quota.
+    In `resources`, None removes a limit.
     """
     expiry = _expiry_values(lifetime)
 
@@ -191,22 +196,22 @@ def change(
         changed = {name: limits[name] for name in CLUSTER_DIMENSIONS if limits.get(name, old[name]) != old[name]}
         lowered = {name: limit for name, limit in changed.items() if limit < old[name]}
         figures = Headroom(lowered, cluster.counted_use(row).as_dict()).figures(Amounts())
-        old_quotas = quotas.limits_of(row)
-        new_quotas = custom_resources.merged(
-            old_quotas, resources or {}, "limit_resources", custom_resources.DECLARED_MAX
+        old_resources = resource_limits.limits_of(row)
+        new_resources = custom_resources.merged(
+            old_resources, resources or {}, "limit_resources", custom_resources.DECLARED_MAX
         )
-        figures += _lowered_quotas(conn, row["namespace"], old_quotas, new_quotas)
+        figures += _lowered_resources(conn, row["namespace"], old_resources, new_resources)
         if any(figure.exceeded for figure in figures):
             return ClaimRefused("claim_below_usage", figures)
-        CHANGE.run(conn, old | changed, uuid=uuid, limit_resources=quotas.column_of(new_quotas), **expiry)
+        CHANGE.run(conn, old | changed, uuid=uuid, limit_resources=resource_limits.column_of(new_resources), **expiry)
         after = claim_charges.READ.one(conn, uuid=uuid)
         payload: dict[str, Any] = {
             "old": {f"limit_{name}": old[name] for name in changed},
             "new": {f"limit_{name}": limit for name, limit in changed.items()},
         }
-        if new_quotas != old_quotas:
-            payload["old"]["limit_resources"] = old_quotas
-            payload["new"]["limit_resources"] = new_quotas
+        if new_resources != old_resources:
+            payload["old"]["limit_resources"] = old_resources
+            payload["new"]["limit_resources"] = new_resources
         if lifetime is not None:
             payload["old"]["expires_at"] = expiry_text(row["expires_at"])
             payload["new"]["expires_at"] = expiry_text(after["expires_at"])
@@ -238,12 +243,12 @@ def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
         raise ClaimDeleteFailed(str(getattr(error, "orig", None) or error).splitlines()[0]) from error
 
 
-def _lowered_quotas(
+def _lowered_resources(
     conn: Connection, namespace: str, old: Mapping[str, int], new: Mapping[str, int]
 ) -> tuple[DimensionFigure, ...]:
-    """Compare the use with each quota that is lower than before. A resource without one was unlimited."""
+    """Compare the use with each limit that is lower than before. A resource without one was unlimited."""
     lowered = {name: limit for name, limit in new.items() if name not in old or limit < old[name]}
-    used = quotas.use(conn, namespace, lowered)
+    used = resource_limits.use(conn, namespace, lowered)
     return tuple(DimensionFigure.of(name, limit=limit, used=used[name], requested=0) for name, limit in lowered.items())
 
 

@@ -1,7 +1,7 @@
 """How much more a namespace may use. This is read without locks, for display; the guards decide."""
 
 from fleet.ledger.capacity import cluster
-from fleet.ledger.claims import quotas
+from fleet.ledger.claims import resource_limits
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
 from fleet.model.cluster_config import ClusterConfig
@@ -27,8 +27,8 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> Payer:
             limit=amounts_of(row, "limit_"),
             used=amounts_of(row, "used_"),
             exclusive=amounts_of(row, "exclusive_"),
-            quotas=quotas.limits_of(row),
-            held=quotas.held(db, namespace),
+            resource_limits=resource_limits.limits_of(row),
+            held=resource_limits.held(db, namespace),
         )
         idle -= claim.idle
     return Payer(
@@ -36,5 +36,5 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> Payer:
         unclaimed=cluster.unclaimed(row),
         idle_of_others=idle.as_dict(),
         ram_ratio=config.ram_overcommit_ratio,
-        locked_by_other_mb=quotas.most_locked_by_other_mb(db, namespace) if claim and claim.is_hard else 0,
+        locked_by_other_mb=resource_limits.most_locked_by_other_mb(db, namespace) if claim and claim.is_hard else 0,
     )

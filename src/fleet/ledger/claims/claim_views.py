@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Self
 
 from fleet.ledger.capacity import cluster
-from fleet.ledger.claims import quotas
+from fleet.ledger.claims import resource_limits
 from fleet.ledger.claims.claim_charges import DELETED
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, amounts_of, from_row
@@ -27,7 +27,7 @@ LIST = Sql(f"""
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
 """)
 COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IN :namespaces AND k.expires_at > {{now}}")
-QUOTAS = Sql("""
+RESOURCE_LIMITS = Sql("""
     SELECT namespace, uuid, limit_resources FROM namespace_claims
     WHERE active_namespace IS NOT NULL AND expires_at > {now} ORDER BY active_namespace
 """)
@@ -89,13 +89,17 @@ def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
     return {row["namespace"]: view_of(db, row) for row in COVERING.all(db, namespaces=namespaces)}
 
 
-def without_quota(db: Database, resource: str) -> dict[str, str]:
+def without_limit_on(db: Database, resource: str) -> dict[str, str]:
     """Return the uuids of the active claims that do not limit a resource, by namespace."""
-    return {row["namespace"]: row["uuid"] for row in QUOTAS.all(db) if resource not in quotas.limits_of(row)}
+    return {
+        row["namespace"]: row["uuid"]
+        for row in RESOURCE_LIMITS.all(db)
+        if resource not in resource_limits.limits_of(row)
+    }
 
 
 def view_of(source: Source, row: Record) -> ClaimView:
-    limits = quotas.limits_of(row)
+    limits = resource_limits.limits_of(row)
     return from_row(
         ClaimView,
         row,
@@ -103,7 +107,9 @@ def view_of(source: Source, row: Record) -> ClaimView:
         used=cluster.counted_use(row),
         expired=bool(row["ended"] or row["folded"]),
         limit_resources=limits,
-        used_resources=dict.fromkeys(limits, 0) if row["folded"] else quotas.use(source, row["namespace"], limits),
+        used_resources=dict.fromkeys(limits, 0)
+        if row["folded"]
+        else resource_limits.use(source, row["namespace"], limits),
     )
 
 

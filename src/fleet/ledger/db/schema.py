@@ -205,7 +205,7 @@ table(
     column("expires_at", Moment),
     column("created_at", Moment),
     column("updated_at", Moment),
-    column("limit_resources", JSON, null=True, since=19),  # quotas by name; NULL: none
+    column("limit_resources", JSON, null=True, since=19),  # by name; NULL: none
     *amounts("exclusive_", EXCLUSIVE_DIMENSIONS, since=20),  # counts for its limits, but not for the cluster
     unique_while("active_namespace", "namespace", "coverage_state = 'active'"),
     index("created_at", since=16),

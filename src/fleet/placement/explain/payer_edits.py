@@ -1,4 +1,4 @@
-"""The changes that get a request past its claim, its quotas or the cluster."""
+"""The changes that get a request past its quota, its claim or the cluster."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -43,7 +43,7 @@ def affordable(scenario: Scenario, command: Command, at: int | None, denial: Den
         for name, least in command.least.items():
             largest = bisect_largest(partial(is_paid, dimension, name), least, amount_of(request, name) - 1)
             if largest is not None:
-                # A limit and a quota can both bound the vCPUs, or the memory.
+                # Two limits can bound the vCPUs, or the memory.
                 amounts[name] = min(usable(name, largest), amounts.get(name, largest))
                 break
         else:
@@ -52,18 +52,18 @@ def affordable(scenario: Scenario, command: Command, at: int | None, denial: Den
 
 
 def larger_claim(scenario: Scenario, at: int | None) -> tuple[Edit, dict[str, int]]:
-    """Raise each limit and quota that refuses. Also return what the cluster lacks to grant that."""
+    """Raise each limit that refuses. Also return what the cluster lacks to grant that."""
     assert scenario.payer is not None
     assert scenario.payer.claim is not None
     bill = scenario.bill(at)
     exceeded = [figure for figure in scenario.payer.claim_figures(bill) if figure.exceeded]
     before = {figure.dimension: int(figure.limit or 0) for figure in exceeded}
     after = {figure.dimension: int(figure.used + figure.requested) for figure in exceeded}
-    limited = {*CLUSTER_DIMENSIONS, *scenario.payer.claim.quotas}
+    limited = {*CLUSTER_DIMENSIONS, *scenario.payer.claim.resource_limits}
     grown = [f"from {before[name]} to {amount_text(after[name], name)}" for name in after if name in limited]
     clauses = [f"grow the namespace's claim {' and '.join(grown)}"] if grown else []
     for figure in exceeded:
-        if figure.dimension not in limited:  # see `hard_quotas`
+        if figure.dimension not in limited:  # see `hard_resource_limits`
             limit = amount_text(after[figure.dimension], figure.dimension)
             clauses.append(f"give the namespace's claim a limit of {limit} ({figure.used} in use)")
     changes = [{"action": "grow-claim", **change_of(_limit_field(name), before[name], after[name])} for name in after]

@@ -3,7 +3,7 @@
 | the real request meets                | `rehearse` asks     |
 |---------------------------------------|---------------------|
 | the stages, and the guard of its node | a decision          |
-| its claim, its quotas and the cluster | `Payer.denials`     |
+| its quota, its claim and the cluster  | `Payer.denials`     |
 | the proof of `SURVIVE=node`           | `Scenario.survival` |
 """
 

@@ -1,4 +1,4 @@
-"""Capacity claims. Admin only, except that a namespace may read its own quota.
+"""Capacity claims. Admin only, except that a namespace may read its own limits.
 
 A missing namespace, a missing claim and another namespace's claim raise the same error. A deleted namespace's claims
 can be read and deleted, but not created or changed.
@@ -17,7 +17,7 @@ from fleet.ledger.records import cluster_config, namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instance_search import Position
 from fleet.model import custom_resources, errors
-from fleet.model.custom_resources import BUILT_IN_WITH_QUOTA
+from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
@@ -27,12 +27,12 @@ from fleet.services.base.idempotency import RetryKey, once
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"
 HARD_CLAIM_EXPIRES: Final = (
     "CLAIM_ENFORCEMENT is hard, but this claim limits its namespace only until it expires; after that, the namespace "
-    "may use all unclaimed capacity. For a lasting quota, use --expires-in never (expires_in_seconds: null)"
+    "may use all unclaimed capacity. For a lasting limit, use --expires-in never (expires_in_seconds: null)"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Quota:
+class NamespaceUse:
     """A namespace's use, and the limits of the claim that covers it. Without such a claim, only `used` is set."""
 
     used: Amounts
@@ -43,13 +43,13 @@ class Quota:
     used_resources: Mapping[str, int] = field(default_factory=dict)
 
 
-def quotas_of(db: Database, caller: Caller, names: Collection[str], *, exact: bool = True) -> dict[str, Quota]:
+def uses_of(db: Database, caller: Caller, names: Collection[str], *, exact: bool = True) -> dict[str, NamespaceUse]:
     """Unless `exact`, the use of a large namespace without a claim may be a minute old."""
     if not all(map(caller.sees, names)):
         raise errors.NoSuch("namespace")
     enforcement = cluster_config.load(db).claim_enforcement
-    quotas = {
-        name: Quota(
+    uses = {
+        name: NamespaceUse(
             used=claim.used,
             limits=claim.limits,
             enforcement=enforcement,
@@ -59,9 +59,9 @@ def quotas_of(db: Database, caller: Caller, names: Collection[str], *, exact: bo
         )
         for name, claim in claim_views.covering(db, names).items()
     }
-    unclaimed = [name for name in names if name not in quotas]
+    unclaimed = [name for name in names if name not in uses]
     charged = namespace_use.exact(db, unclaimed) if exact else namespace_use.recent(db, unclaimed)
-    return quotas | {name: Quota(used=charged.get(name, Amounts())) for name in unclaimed}
+    return uses | {name: NamespaceUse(used=charged.get(name, Amounts())) for name in unclaimed}
 
 
 def warnings_about(db: Database, lifetime: ClaimLifetime | None) -> list[str]:
@@ -84,10 +84,10 @@ def create(
     _authorize(db, caller, namespace, deleted=False)
 
     def make(keyed: Keyed | None) -> ClaimView:
-        quotas = custom_resources.merged({}, resources or {}, "limit_resources", custom_resources.DECLARED_MAX)
-        require_declared(db, "limit_resources", resources or {}, known=BUILT_IN_WITH_QUOTA)
+        limited = custom_resources.merged({}, resources or {}, "limit_resources", custom_resources.DECLARED_MAX)
+        require_declared(db, "limit_resources", resources or {}, known=BUILT_IN_WITH_LIMIT)
         result = claim_grants.grant(
-            db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed, resources=quotas
+            db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed, resources=limited
         )
         if isinstance(result, ClaimRefused):
             raise _error(result, "this claim")
@@ -136,7 +136,7 @@ def update(
     if not limits and lifetime is None and resources is None:
         raise errors.InvalidRequest(NOTHING_TO_UPDATE, errors=[{"field": "body", "message": NOTHING_TO_UPDATE}])
     claim = get(db, caller, namespace, ref)
-    require_declared(db, "limit_resources", resources or {}, known=[*BUILT_IN_WITH_QUOTA, *claim.limit_resources])
+    require_declared(db, "limit_resources", resources or {}, known=[*BUILT_IN_WITH_LIMIT, *claim.limit_resources])
     result = claim_grants.change(db, claim.uuid, limits, lifetime, by=caller.by, resources=resources)
     if isinstance(result, ClaimRefused):
         raise _error(result, "the growth of this claim")

@@ -1,4 +1,4 @@
-"""Refusing a misspelled resource where no placement would notice it: in a quota, a removal or an amount of 0."""
+"""Refusing a misspelled resource where no placement would notice it: in a limit, a removal or an amount of 0."""
 
 from collections.abc import Collection
 

@@ -84,7 +84,7 @@ GAUGES = (
     ),
     GaugeSpec(CAPACITY + "cluster_counted_nodes", "Nodes included in the totals.", "nodes"),
     GaugeSpec(CAPACITY + "claims", "Active claims. At most 1000 have series, exceeded ones first.", "claims"),
-    GaugeSpec(CAPACITY + "claim_limit", "What the namespace's claim reserves, or its quota.", _AMOUNT, _CLAIM),
+    GaugeSpec(CAPACITY + "claim_limit", "What the namespace's claim reserves, or its limit.", _AMOUNT, _CLAIM),
     GaugeSpec(CAPACITY + "claim_used", "Capacity charged to the namespace's claim.", _AMOUNT, _CLAIM),
     GaugeSpec(
         CAPACITY + "claim_expires_seconds",

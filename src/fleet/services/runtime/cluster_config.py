@@ -95,7 +95,7 @@ def _claim_warnings(db: Database, pool: str, *, is_hard: bool) -> list[str]:
     return [
         f"the claim of namespace {namespace} has no limit on pool {pool}, so it {effect}; "
         f"run `fleet claim update {namespace} {uuid} --resource {resource}=GIB`"
-        for namespace, uuid in claim_views.without_quota(db, resource).items()
+        for namespace, uuid in claim_views.without_limit_on(db, resource).items()
     ]
 
 

@@ -42,8 +42,8 @@ def _delete(run: ModuleRun, claim: Claim) -> Claim | None:
 def _create(run: ModuleRun) -> Claim | None:
     run.require(*LIMITS, "expires_in_seconds", purpose=f"namespace {run.namespace} has no claim, and a new one")
     fields = run.given(*LIMITS) | {"expires_in_seconds": run.options["expires_in_seconds"] or None}
-    if quotas := as_amounts("limit_resources", run.options["limit_resources"] or {}):
-        fields["limit_resources"] = quotas
+    if resources := as_amounts("limit_resources", run.options["limit_resources"] or {}):
+        fields["limit_resources"] = resources
     claim = None
     if not run.is_check:
         claim = run.client.claims.create(run.namespace, **fields)
@@ -57,11 +57,11 @@ def _update(run: ModuleRun, claim: Claim) -> Claim:
     before = {name: claim.raw[name] for name in changes}
     after = dict(changes)
     if run.options["limit_resources"] is not None:
-        quotas = as_amounts("limit_resources", run.options["limit_resources"])
-        if quotas != claim.limit_resources:
-            changes["limit_resources"] = merge_patch(claim.limit_resources, quotas)
+        resources = as_amounts("limit_resources", run.options["limit_resources"])
+        if resources != claim.limit_resources:
+            changes["limit_resources"] = merge_patch(claim.limit_resources, resources)
             before["limit_resources"] = claim.limit_resources
-            after["limit_resources"] = quotas
+            after["limit_resources"] = resources
     lifetime = run.options["expires_in_seconds"]
     if lifetime is not None and _needs_new_date(claim, lifetime, run.options["renew_within_seconds"]):
         changes["expires_in_seconds"] = lifetime or None

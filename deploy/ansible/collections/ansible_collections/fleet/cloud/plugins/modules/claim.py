@@ -29,8 +29,8 @@ options:
     description: The disk to reserve, in GiB.
     type: int
   limit_resources:
-    description: Quotas on C(gpus), C(dedicated-cpus), C(huge-pages-mb) and custom resources, by name.
-      A quota that is not listed is removed.
+    description: Limits on C(gpus), C(dedicated-cpus), C(huge-pages-mb) and custom resources, by name.
+      A limit that is not listed is removed.
     type: dict
   expires_in_seconds:
     description:

@@ -1,4 +1,4 @@
-"""The guard of quotas (`claims/quotas.py`). It runs after the charges are written."""
+"""The guard of a claim's resources (`claims/resource_limits.py`). It runs after the charges are written."""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
@@ -7,29 +7,29 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import payer
 from fleet.ledger.capacity.one_admission import Admission, Payment
-from fleet.ledger.claims import claim_views, quotas
+from fleet.ledger.claims import claim_views, resource_limits
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import AddCharge, Guards, Rollback
 from fleet.model.admission import Refused, Stage
-from fleet.model.payer import hard_quotas, quota_figures
+from fleet.model.payer import hard_resource_limits, resource_figures
 from fleet.model.resources import DimensionFigure
 
 Exceeded = dict[Admission, tuple[DimensionFigure, ...]]
 
 
 def check(conn: Connection, paid: Mapping[Admission, Payment]) -> Exceeded:
-    """Raise `Rollback` if a growth exceeds a hard quota. Record and return the exceeded advisory quotas."""
+    """Raise `Rollback` if a growth exceeds a hard limit. Record and return the exceeded advisory limits."""
     by_claim = defaultdict(list)
     for admission, payment in paid.items():
         is_new = isinstance(admission.growth, AddCharge)
         if admission.supplied.holdings and (is_new or admission.added_resources):
-            # An older charge may name a payer that has ended, but a quota limits the whole namespace.
+            # An older charge may name a payer that has ended, but a limit limits the whole namespace.
             claim_uuid = payment.claim if is_new else claim_views.active(conn, admission.growth.namespace)
             if claim_uuid is not None:
                 by_claim[claim_uuid].append(admission)
-    claims = quotas.LOCK.all(conn, uuids=list(by_claim)) if by_claim else []
+    claims = resource_limits.LOCK.all(conn, uuids=list(by_claim)) if by_claim else []
     limited = [claim for claim in claims if any(_is_limited(claim, admission) for admission in by_claim[claim["uuid"]])]
-    held = quotas.held_by_each(conn, [claim["namespace"] for claim in limited]) if limited else {}
+    held = resource_limits.held_by_each(conn, [claim["namespace"] for claim in limited]) if limited else {}
     exceeded: Exceeded = {}
     for claim in limited:
         exceeded |= _check_claim(conn, claim, held[claim["namespace"]], by_claim[claim["uuid"]])
@@ -45,7 +45,7 @@ def _check_claim(conn: Connection, claim: Record, held: Counter[str], admissions
     used = held - sum(additions, Counter[str]())
     exceeded = {}
     for admission, added in zip(admissions, additions, strict=True):
-        figures = quota_figures(_limits(claim, admission.plan.guards), used, added)
+        figures = resource_figures(_limits(claim, admission.plan.guards), used, added)
         used += added
         over = tuple(figure for figure in figures if figure.exceeded)
         if not over:
@@ -58,5 +58,5 @@ def _check_claim(conn: Connection, claim: Record, held: Counter[str], admissions
 
 
 def _limits(claim: Record, guards: Guards | None) -> dict[str, int]:
-    limits = quotas.limits_of(claim)
-    return hard_quotas(limits, guards.root_pool) if guards and guards.claim_hard else limits
+    limits = resource_limits.limits_of(claim)
+    return hard_resource_limits(limits, guards.root_pool) if guards and guards.claim_hard else limits

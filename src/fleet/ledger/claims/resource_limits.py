@@ -1,4 +1,4 @@
-"""Quotas: a claim's limits on GPUs, hardware and custom resources. They reserve nothing, and have no counters.
+"""A claim's limits on GPUs, hardware and custom resources. They reserve nothing, and have no counters.
 
 A growth writes its charge, locks the claim, and then sums the namespace's charges. Of two concurrent growths, the
 second to get the lock sees both.
