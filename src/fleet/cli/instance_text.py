@@ -5,17 +5,16 @@ from typing import Any, Final
 
 from fleet.cli.data_disk_option import describe_disk
 from fleet.cli.event_text import describe_rule
+from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.hardware_text import describe_held
 from fleet.cli.network_option import describe_fixed
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
-from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
-NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
 
 
 def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
@@ -59,30 +58,22 @@ def _shortened_key(key: str) -> str:
 
 
 def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: bool = False) -> None:
-    from fleet.client import Instance
-
     if advice := state_advice(instance):
         cli.output.text(f"\n{advice}")
     if advice or instance["state"] != "running":
         return
-    # compat(0.1.0): its API passes on whatever a node reported, so check again.
-    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
-    addresses = Instance.of(instance).known_addresses
-    if forwarded:
-        address, port = forwarded
-        command = f"ssh -p {port} root@{address}"
-    elif addresses:
-        command = f"ssh root@{addresses[0]}"
-    else:
+    endpoint = endpoint_of(instance)
+    if endpoint is None:
         return
+    port = f"-p {endpoint.forwarded_port} " if endpoint.forwarded_port else ""
     cli.output.text()
     if is_booting:
         full_name = qualified(instance["namespace"], instance["name"])
         watch = f"fleet instance console {full_name} --follow"
         cli.output.text(f"The guest is booting, and refuses ssh until it is up. Watch it: {watch}")
-    if not forwarded and addresses[0].startswith(NAT_PREFIX):
+    if endpoint.is_behind_nat:
         cli.output.text("Its address is behind its node's NAT. From other machines, add `-J USER@NODE`.")
-    cli.output.text(f"Log in: {command}")
+    cli.output.text(f"Log in: ssh {port}root@{endpoint.address}")
 
 
 def print_keyless_login(cli: CliContext, instance: Mapping[str, Any]) -> None:

@@ -30,6 +30,13 @@ def split_endpoint(text: str) -> tuple[str, str] | None:
     return (address, port) if _is_address(address) and _is_port(port) else None
 
 
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def _is_address(text: str) -> bool:
     """Whether this is an IP address without a zone. Python accepts almost any text as the zone, after `%`."""
     try:

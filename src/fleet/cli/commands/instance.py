@@ -10,28 +10,32 @@ from typer import Argument, Exit, Option
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
+from fleet.cli.commands.ssh import ssh
 from fleet.cli.console_log import print_log
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
-from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
+from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.question import agrees, has_terminal
-from fleet.cli.refusal_text import REFUSALS, reworded, room_lines
+from fleet.cli.refusal_text import REFUSALS, room_lines
 from fleet.cli.resize_text import describe_resize, target_size
 from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
+from fleet.cli.several_results import Failure, print_results
 from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
 from fleet.cli.state_text import describe_state
+from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
 from fleet.cli.update_options import UpdateOptions
 from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
-from fleet.client import ApiError, ClientError, UnexpectedResponse, WaitError
+from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 from fleet.names import qualified
@@ -39,6 +43,7 @@ from fleet.names import qualified
 app = CommandGroup()
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
+TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
@@ -51,9 +56,9 @@ EXAMPLES: Final = """Examples:
   fleet instance create big --cpus 64 --memory 256G --dry-run
 """
 Instance = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)]
-Instances = Annotated[
-    list[str], Argument(help="Each is [NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)
-]
+INSTANCES: Final = Argument(help="Each is [NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)
+Instances = Annotated[list[str], INSTANCES]
+OptionalInstances = Annotated[list[str] | None, INSTANCES]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,8 +173,8 @@ def list_instances(
         "/instances", limit=limit, state=state, node=node, name=name, search=search, tag=tag, namespace=namespace
     )
     if cli.output.is_human:
-        instances = [{**instance, "state": describe_state(instance)} for instance in instances]
-    cli.output.listing(instances, COLUMNS, title="instances")
+        instances = [{**one, "state": describe_state(one), "address": str(endpoint_of(one) or "")} for one in instances]
+    cli.output.listing(instances, TABLE_COLUMNS if cli.output.is_human else COLUMNS, title="instances")
     print_waits(cli.output, instances)
     if not instances:
         note_unknown_node(cli, node)
@@ -181,6 +186,9 @@ def show(cli: CliContext, instance: Instance) -> None:
     found = cli.api.get(instance_path(cli, instance))
     print_instance(cli, found)
     print_login(cli, found)
+
+
+app.command()(ssh)
 
 
 @app.command()
@@ -232,14 +240,20 @@ def events(
 @app.command()
 def delete(
     cli: CliContext,
-    instances: Instances,
+    *,
+    instances: OptionalInstances = None,
+    tags: TagOptions,
+    yes: Annotated[bool, Option("--yes", help="With --tag: do not ask")] = False,
     waiting: WaitOptions,
     delete_disks: Annotated[bool, Option("--delete-disks", help="Also delete the disks of adopted guests")] = False,
 ) -> None:
     """Delete instances and their disks. The capacity is released when the node has finished."""
+    tagged = tags.select(cli, has_names=bool(instances), with_deleting=True)
+    if tagged and not yes:
+        confirm_delete(tagged)
     _change(
         cli,
-        instances,
+        instances or tagged,
         waiting,
         "?delete_disks=true" if delete_disks else "",
         method="DELETE",
@@ -264,22 +278,26 @@ def adopt(
 
 
 @app.command()
-def start(cli: CliContext, instances: Instances, waiting: WaitOptions) -> None:
+def start(cli: CliContext, *, instances: OptionalInstances = None, tags: TagOptions, waiting: WaitOptions) -> None:
     """Start stopped instances, restore sleeping ones, and resume paused ones."""
-    _change(cli, instances, waiting, "/start")
+    tagged = tags.select(cli, has_names=bool(instances))
+    _change(cli, instances or tagged, waiting, "/start")
 
 
 @app.command()
 def stop(
     cli: CliContext,
-    instances: Instances,
+    *,
+    instances: OptionalInstances = None,
+    tags: TagOptions,
     waiting: WaitOptions,
     force: Annotated[bool, Option("--force", help="Power off immediately")] = False,
     shutdown_timeout: Annotated[int | None, duration_option("Overrides their shutdown timeout; at most 1h")] = None,
 ) -> None:
     """Shut instances down, and cut the power after their shutdown timeout. They keep their capacity and disks."""
     body = without_none(force=force or None, shutdown_seconds=shutdown_timeout)
-    _change(cli, instances, waiting, "/stop", body or None, question=POWER_CUT if force else None)
+    tagged = tags.select(cli, has_names=bool(instances))
+    _change(cli, instances or tagged, waiting, "/stop", body or None, question=POWER_CUT if force else None)
 
 
 @app.command()
@@ -487,7 +505,7 @@ def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
 
 def _change(
     cli: CliContext,
-    names: list[str],
+    targets: list[str] | Tagged,
     waiting: WaitOptions,
     action: str,
     body: Any = None,
@@ -496,13 +514,14 @@ def _change(
     question: str | None = None,
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others."""
-    names = list(dict.fromkeys(names))
+    names = list(dict.fromkeys(targets))
+    tagged = targets if isinstance(targets, Mapping) else {}
     paths = {}
     accepted = {}
-    errors: dict[str, CliRefusal | ApiError | UnexpectedResponse | WaitError] = {}
+    errors: dict[str, Failure] = {}
     for name in names:  # all questions come before the first change
         try:
-            paths[name] = instance_path(cli, name, question=question)
+            paths[name] = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
         except (CliRefusal, ApiError, UnexpectedResponse) as error:
             errors[name] = error
     instance = None
@@ -524,22 +543,11 @@ def _change(
                 response["node"] = instance["node"]
         except REFUSALS as error:
             errors[name] = error
-    if len(names) == 1:
+    if len(names) == 1 and not tagged:  # a script cannot know how many its tags select
         if errors:
             raise errors[names[0]]
         cli.output.record(accepted[names[0]])
         if instance:  # The forwarded port changes with each start.
             print_login(cli, instance, is_booting=is_booting)
         return
-    refused = {name: error if isinstance(error, CliRefusal) else reworded(error) for name, error in errors.items()}
-    done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]
-    failed = [{"instance": name, **refusal.document} for name, refusal in refused.items()]
-    if cli.output.is_json:
-        cli.output.json({"items": done, "refused": failed})
-        raise Exit(REFUSED if refused else DONE)
-    if done:
-        cli.output.listing(done, ("instance", "uuid", "state", "operation_id"))
-    if refused:
-        hints = dict.fromkeys(hint for refusal in refused.values() for hint in refusal.hints)
-        message = "\n".join(f"{name}: {refusal}" for name, refusal in refused.items())
-        raise CliRefusal(failed[0], message=message, hints=list(hints))
+    print_results(cli.output, accepted, errors, ("uuid", "state", "operation_id"))

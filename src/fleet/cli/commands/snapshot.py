@@ -7,13 +7,15 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli import completion, sizes
-from fleet.cli.commands.instance import Instance
 from fleet.cli.flags import CommandGroup
 from fleet.cli.names import find_snapshot, instance_path, split
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
+from fleet.cli.refusal_text import REFUSALS
 from fleet.cli.session import CliContext
+from fleet.cli.several_results import Failure, print_results
+from fleet.cli.tag_selection import Tagged, TagOptions
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import UnexpectedResponse
 from fleet.client.errors import reason
@@ -30,17 +32,46 @@ Namespace = Annotated[str | None, Option(help="Only in this namespace")]
 @app.command()
 def create(
     cli: CliContext,
-    instance: Instance,
+    *,
+    instance: Annotated[
+        str | None, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)
+    ] = None,
+    tags: TagOptions,
     waiting: WaitOptions,
-    name: Annotated[str | None, Option(help="Default: the instance's name and the time")] = None,
+    name: Annotated[
+        str | None, Option(help="Default: the instance's name and the time. With --tag, each is INSTANCE-NAME")
+    ] = None,
 ) -> None:
     """Copy an instance's disks to the control plane. The guest keeps running."""
+    tagged = tags.select(cli, has_names=instance is not None)
+    if instance is None:
+        _create_each(cli, tagged, waiting, name)
+        return
     accepted = cli.api.request("POST", f"{instance_path(cli, instance)}/snapshots", {"name": name})
     if not waiting.wait:
         cli.output.record(accepted)
         return
     wait_for(cli, instance, accepted | {"uuid": accepted["instance_uuid"]}, waiting.for_a_disk())
     _show(cli, find_snapshot(cli, accepted["uuid"], None))
+
+
+def _create_each(cli: CliContext, tagged: Tagged, waiting: WaitOptions, suffix: str | None) -> None:
+    """Request all before the first wait, so that they are taken close together. A refusal does not stop the others."""
+    snapshots = {}
+    errors: dict[str, Failure] = {}
+    for label, instance in tagged.items():
+        body = {"name": suffix and f"{label}-{suffix}"}
+        try:
+            snapshots[label] = cli.api.request("POST", f"/instances/{instance['uuid']}/snapshots", body)
+        except REFUSALS as error:
+            errors[label] = error
+    for label, snapshot in snapshots.items() if waiting.wait else ():
+        try:
+            wait_for(cli, label, snapshot | {"uuid": snapshot["instance_uuid"]}, waiting.for_a_disk())
+            snapshot.update(find_snapshot(cli, snapshot["uuid"], None))
+        except REFUSALS as error:
+            errors[label] = error
+    print_results(cli.output, snapshots, errors, ("name", "uuid", "state", "operation_id"))
 
 
 @app.command("list")

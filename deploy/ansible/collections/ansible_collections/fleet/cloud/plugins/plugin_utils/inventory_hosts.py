@@ -12,7 +12,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from fleet.client import Instance
-from fleet.model.guest_address import split_endpoint
+from fleet.model.guest_address import is_loopback, split_endpoint
 
 UUID_CHARACTERS: Final = 8
 CONTROLLER_NAMES: Final = frozenset({"localhost", "127.0.0.1", "::1"})  # Ansible's implicit localhost
@@ -57,13 +57,6 @@ def ssh_variables(instance: Instance) -> dict[str, Any]:
     if not usable:
         return {}
     return {"ansible_host": str(min(usable, key=lambda address: address.version))}
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def needs_jump(ansible_host: str, api_url: str) -> bool:

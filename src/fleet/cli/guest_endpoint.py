@@ -1,0 +1,42 @@
+"""Where a guest's SSH port is."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from fleet.model.guest_address import split_endpoint, valid_addresses
+
+NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
+
+
+@dataclass(frozen=True, slots=True)
+class GuestEndpoint:
+    address: str
+    forwarded_port: str | None = None  # with it, the address is one of the node
+
+    @property
+    def is_behind_nat(self) -> bool:
+        return self.forwarded_port is None and self.address.startswith(NAT_PREFIX)
+
+    def __str__(self) -> str:
+        if self.forwarded_port is None:
+            return self.address
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.forwarded_port}"
+
+
+def endpoint_of(instance: Mapping[str, Any]) -> GuestEndpoint | None:
+    """Prefer what the guest cannot choose: the address that fleet gave it, then a port that its node forwards.
+
+    Each text is checked here, because it becomes an argument of ssh.
+    """
+    by_network = instance.get("fixed_addresses") or {}
+    in_order = [by_network[name] for name in instance.get("networks") or by_network if name in by_network]
+    given = valid_addresses(address.partition("/")[0] for fixed in in_order for address in fixed["addresses"])
+    if given:
+        return GuestEndpoint(given[0])
+    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
+    if forwarded:
+        return GuestEndpoint(*forwarded)
+    reported = valid_addresses(instance.get("addresses") or ())
+    return GuestEndpoint(reported[0]) if reported else None
