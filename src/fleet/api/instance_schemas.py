@@ -17,7 +17,7 @@ from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.hardware import Assignment
 from fleet.model.input_errors import invalid
-from fleet.model.interfaces import guest_macs
+from fleet.model.interfaces import guest_macs, interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.migration import BANDWIDTH_MB_MAX
@@ -42,6 +42,15 @@ class FixedAnswer(ResponseModel):
     dns: list[str] = Field([])
     # compat(0.2.0): its Ansible collection would take an empty list for a change, and its provider could not read it.
     search: list[str] = Field([], exclude_if=lambda domains: not domains, description="Left out if there are none")
+
+
+class InterfaceAnswer(ResponseModel):
+    network: str
+    mac: str
+    addresses: list[str] = Field(description="Automatic and named ones, each with the length of its prefix")
+    automatic: bool = Field(description="The first address comes from the range of a cluster network")
+    filtered: bool = Field(description="The guest can send only from `mac`, `addresses` and `floating`")
+    floating: list[str]
 
 
 class DataDiskAnswer(ResponseModel):
@@ -110,6 +119,7 @@ class InstanceAnswer(ResponseModel):
     )
     networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
     fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
+    interfaces: list[InterfaceAnswer] = Field(description="One for each of `networks`")
     mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")
     # compat(0.1.0): it stored whatever a node reported, and the web console offers these for copying.
     addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
@@ -240,8 +250,19 @@ def instance_answer(view: InstanceView, held: Assignment | None = None) -> Insta
         view,
         snapshot_keep=keep,
         mac_addresses=macs,
+        interfaces=_interface_answers(view, macs),
         waiting=waiting,
         metadata=metadata,
         affinity=affinity,
         hardware=instance_hardware(held) if held else None,
     )
+
+
+def _interface_answers(view: InstanceView, reported_macs: list[str]) -> list[InterfaceAnswer]:
+    if not view.request.get("networks"):
+        return []
+    interfaces = interfaces_of(view.uuid, view.request)
+    macs = [interface.mac for interface in interfaces]
+    if "interfaces" not in view.request and len(reported_macs) == len(macs):  # compat(0.1.0): its guests have others
+        macs = reported_macs
+    return [InterfaceAnswer.of(interface, mac=mac) for interface, mac in zip(interfaces, macs, strict=True)]

@@ -98,6 +98,7 @@ class Instance(Record):
     hardware: dict[str, Any] | None
     networks: list[str]
     fixed_addresses: dict[str, dict[str, Any]]
+    interfaces: list[dict[str, Any]] = field(default_factory=list)
     mac_addresses: list[str]
     addresses: list[str]
     ports: dict[str, str]

@@ -10,6 +10,8 @@ class Feature(StrEnum):
     ADDRESSES = "addresses"  # gives a guest the MAC and IP addresses that the API names
     GATEWAY_ROUTES = "gateway_routes"  # gives a guest host routes to a gateway outside its subnets
     DNS_SEARCH = "dns_search"  # gives a guest the search domains of its request
+    INTERFACES = "interfaces"  # gives a guest automatic addresses, and changes the networks of a stopped one
+    FILTER = "filter"  # its libvirt can keep a guest from sending with foreign addresses
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     ATTACH = "attach"

@@ -105,6 +105,9 @@ def _reaches(interface: IPv4Interface | IPv6Interface, gateway: IPv4Address | IP
     return gateway in interface.network or gateway.is_link_local or interface.network.num_addresses == 1
 
 
+HostAddress = Annotated[str, AfterValidator(_server)]
+
+
 class FixedAddresses(StrictModel):
     """The addresses of an instance on one network. Without an IPv4 address, the guest asks DHCP for one."""
 
@@ -112,10 +115,10 @@ class FixedAddresses(StrictModel):
     addresses: list[Annotated[str, AfterValidator(_address_with_prefix)]] = Field(
         default_factory=list, max_length=ADDRESSES_MAX, description="Such as `192.0.2.50/24` or `2001:db8::50/64`"
     )
-    gateways: list[Annotated[str, AfterValidator(_server)]] = Field(
+    gateways: list[HostAddress] = Field(
         default_factory=list, max_length=2, description="At most one for IPv4 and one for IPv6"
     )
-    dns: list[Annotated[str, AfterValidator(_server)]] = Field(default_factory=list, max_length=DNS_SERVERS_MAX)
+    dns: list[HostAddress] = Field(default_factory=list, max_length=DNS_SERVERS_MAX)
     search: list[Annotated[str, AfterValidator(_search_domain)]] = Field(
         default_factory=list, max_length=SEARCH_DOMAINS_MAX, description="DNS search domains, such as `example.org`"
     )

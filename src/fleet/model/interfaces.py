@@ -1,4 +1,4 @@
-"""The network interfaces of a guest. A guest keeps for life the version of the seed that it was created with.
+"""The network interfaces of a guest. Its seed keeps its version until the guest joins or leaves a network.
 
 | version | made by a worker            | MAC addresses                    | DHCP knows the guest by |
 |---------|-----------------------------|----------------------------------|-------------------------|
@@ -7,6 +7,9 @@
 
 Version 3 is version 2 with host routes to a gateway outside the guest's subnets. A worker with `Feature.GATEWAY_ROUTES`
 makes it, and only for a guest that has such a gateway.
+
+Version 4 is version 3 with vendor data that makes cloud-init configure the network at each boot. A worker with
+`Feature.INTERFACES` makes it, for a request that has `interfaces`.
 """
 
 import hashlib
@@ -15,6 +18,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
+from fleet.model.fixed_addresses import without_prefix
 from fleet.model.stored_request import StoredRequest
 
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
@@ -27,25 +31,47 @@ class Interface:
     gateways: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
     search: tuple[str, ...] = ()  # only a worker with `Feature.DNS_SEARCH` gets any
+    network: str = ""  # empty: the node's first
+    slot: int | None = None  # None: its seed is of version 2 or 3, where the position counts
+    automatic: bool = False  # fleet has chosen one of its addresses
+    filtered: bool = False
+    floating: tuple[str, ...] = ()
 
     def has_in_subnet(self, gateway: str) -> bool:
         return any(ip_address(gateway) in ip_interface(address).network for address in self.addresses)
 
 
 def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
-    """Return the interfaces that version 2 gives to a stored request. One without networks has one interface."""
+    """Return the interfaces of a stored request, from version 2 on. One without networks has one interface."""
     interfaces = []
+    by_network = request.get("interfaces", {})
     for index, network in enumerate(request.get("networks") or [""]):
         fixed = request.get("fixed_addresses", {}).get(network, {})
+        settings = by_network.get(network, {})
+        automatic = settings.get("automatic", {})
+        slot = settings.get("slot", index)
+        gateways = (*automatic.get("gateways", ()), *fixed.get("gateways", ()))
         interface = Interface(
-            mac=fixed.get("mac") or bytes([MAC_PREFIX, *_digest(uuid, index)[:5]]).hex(":"),
-            addresses=tuple(fixed.get("addresses", ())),
-            gateways=tuple(fixed.get("gateways", ())),
-            dns=tuple(fixed.get("dns", ())),
+            mac=fixed.get("mac") or bytes([MAC_PREFIX, *_digest(uuid, slot)[:5]]).hex(":"),
+            addresses=(*automatic.get("addresses", ()), *fixed.get("addresses", ())),
+            gateways=tuple({ip_address(gateway).version: gateway for gateway in gateways}.values()),  # a named one wins
+            dns=tuple(fixed.get("dns") or automatic.get("dns", ())),
             search=tuple(fixed.get("search", ())),
+            network=network,
+            slot=slot if by_network else None,
+            automatic=bool(automatic.get("addresses")),
+            filtered=settings.get("filtered", False),
+            floating=tuple(settings.get("floating", ())),
         )
         interfaces.append(interface)
     return tuple(interfaces)
+
+
+def held_addresses(request: StoredRequest) -> set[tuple[str, str]]:
+    """Return each named or automatic IP address, after the name of its network."""
+    automatic = {network: settings.get("automatic", {}) for network, settings in request.get("interfaces", {}).items()}
+    parts = (*request.get("fixed_addresses", {}).items(), *automatic.items())
+    return {(network, without_prefix(address)) for network, part in parts for address in part.get("addresses", ())}
 
 
 def version_1_macs(uuid: str, networks: int) -> list[str]:

@@ -31,6 +31,7 @@ from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_user_data
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
+from fleet.model.interface_settings import InterfaceSettings
 from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape, TagAffinity, without_default
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
@@ -231,6 +232,9 @@ class InstanceRequest(StrictModel):
         fail_fast=True,
         description="By the name of one of `networks`; admin only",
     )
+    interfaces: Annotated[
+        dict[Name, InterfaceSettings], Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = Field(default_factory=dict, max_length=NETWORKS_MAX, fail_fast=True, description="Only fleet sets this")
     tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default_factory=dict
     )
@@ -311,6 +315,13 @@ class InstanceRequest(StrictModel):
         if not issubclass(cls, PlacementRequest):
             require_hosts(fixed)
         return {network: one for network, one in fixed.items() if any(vars(one).values())}
+
+    @pydantic.field_validator("interfaces")
+    @classmethod
+    def _check_interfaces(cls, settings: dict[str, InterfaceSettings]) -> dict[str, InterfaceSettings]:
+        if settings and not issubclass(cls, PlacementRequest):
+            raise ValueError("only fleet sets this field")
+        return settings
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
@@ -548,6 +559,10 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.ADDRESSES.value)
         if any(fixed.search for fixed in self.fixed_addresses.values()):
             needed.add(Feature.DNS_SEARCH.value)
+        if self.interfaces:
+            needed.add(Feature.INTERFACES.value)
+        if any(settings.filtered for settings in self.interfaces.values()):
+            needed.add(Feature.FILTER.value)
         if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
         if self.restart is RestartPolicy.ON_FAILURE:

@@ -25,14 +25,15 @@ def awaits_first_report(instance: InstanceView) -> bool:
 
 def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
     """compat(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
-    is_current = instance.request.get("fixed_addresses") or _is_made_with(
-        db, instance, Feature.ADDRESSES, is_new=is_new
-    )
+    has_settings = instance.request.get("fixed_addresses") or instance.request.get("interfaces")
+    is_current = has_settings or _is_made_with(db, instance, Feature.ADDRESSES, is_new=is_new)
     return interfaces_of(instance.uuid, instance.request) if is_current else ()
 
 
 def has_gateway_routes(db: Database, instance: InstanceView, *, is_new: bool) -> bool:
     """compat(0.2.0): its guests get none. A seed must be the same on each node, because the guest may be reading it."""
+    if instance.request.get("interfaces"):
+        return True
     if not instance.request.get("fixed_addresses"):
         return False
     return _is_made_with(db, instance, Feature.GATEWAY_ROUTES, is_new=is_new)
