@@ -70,6 +70,9 @@ osd_memory_target = 1G
 osd_op_queue = wpq
 # A suspended OSD must resume.
 osd_op_thread_suicide_timeout = 0
+# Without a replica, a placement group that meets its expired read lease stays `laggy`, and answers no more.
+# The lease only guards against a second OSD, so it can last for weeks.
+osd_pool_default_read_lease_ratio = 100000
 # New pools, usage and quotas take effect sooner.
 paxos_propose_interval = 0.1
 mon_tick_interval = 1

@@ -2,6 +2,8 @@
 
 import socket
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.trial.embedded_ceph.cluster import EmbeddedCeph
 from tests.hypervisor.conftest import LibvirtHost
+from tests.servers import wait_until
 from tests.support.ceph import Ceph
 
 pytestmark = pytest.mark.system
@@ -27,6 +30,18 @@ def test_each_key_has_only_its_own_rights(ceph: Ceph) -> None:
     assert not is_allowed(ceph, "fleet", lift)
     assert is_allowed(ceph, "fleet-blocklist", lift)
     assert not is_allowed(ceph, "fleet-blocklist", "rbd ls vms")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("attempt", range(10))
+def test_writes_resume_after_a_freeze_beyond_the_default_read_lease(ceph: Ceph, ceph_pool: str, attempt: int) -> None:
+    with ThreadPoolExecutor() as threads:
+        writes = threads.submit(ceph.run, "rados", "--pool", ceph_pool, "bench", "3", "write", "-b", "512", "-t", "32")
+        wait_until(lambda: "benchmark" in ceph.run("rados", "--pool", ceph_pool, "ls"), seconds=60, what="a write")
+        with ceph.frozen("osd"):
+            time.sleep(20)
+
+        assert "Total writes made" in writes.result()
 
 
 def test_qemu_of_a_host_writes_with_the_secret(
