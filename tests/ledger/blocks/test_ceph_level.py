@@ -296,6 +296,19 @@ def test_partly_local_guest_is_spared_on_a_host_that_reads_as_on(site):
     assert site.bmc.calls == ["status a"]
 
 
+@pytest.mark.parametrize(("seconds", "actions"), [(61, []), (fence.READS_ON_SECONDS, ["block"])])
+def test_host_counts_as_on_for_a_while_after_its_bmc_falls_silent(site, seconds, actions):
+    site.add_guest(**PARTLY_LOCAL)
+    site.lose_node()
+    site.bmc.on("status", "exit 1")
+    site.fencer.ctx = replace(site.ctx, elapsed=lambda: site.ctx.elapsed() + seconds)
+
+    site.fencer.fence_missing(site.lease)
+
+    assert len(site.bmc.calls) > 1
+    assert [fencing.action for fencing in fencings.listing(site.db, 1)] == actions
+
+
 def test_guest_partly_in_ceph_is_spared_on_a_host_that_stays_on(site):
     site.add_guest(**MIXED)
     site.bmc.on("off", "exit 1")

@@ -53,6 +53,7 @@ from fleet.services.tasks import fence_findings
 from fleet.storage.blocklist import Blocklist
 from fleet.telemetry import get_logger, logged_errors
 
+READS_ON_SECONDS: Final = 600  # a host counts as on for this long, since a live BMC also fails some reads
 TURN_SECONDS: Final = 1.0
 INTERRUPTED: Final = "the reconciler stopped, or lost its lease or its database; the node may be on or off"
 NOT_DUE: Final = "the node has returned or was evacuated, or the settings have changed"
@@ -79,6 +80,7 @@ class Fencer:
     stop: threading.Event = field(default_factory=threading.Event)
     _answered_at: dict[str, float] = field(default_factory=dict, init=False)  # by the name of a missing node
     _probed_at: dict[str, float] = field(default_factory=dict, init=False)
+    _read_on_at: dict[str, float] = field(default_factory=dict, init=False)
 
     def run(self, current_lease: Callable[[], LeaderLease | None]) -> None:
         """Use a separate thread, because an agent can take minutes."""
@@ -139,17 +141,17 @@ class Fencer:
         if self._objection(lease, outage, is_off=True):
             return False
         power, level = fence_levels.probe(levels, partial(self._require_lease, lease))
+        if power is Power.ON:
+            self._read_on_at[outage.name] = self.ctx.elapsed()
         if power is Power.OFF:
             self._fence(lease, outage, [level], is_off=True)
         elif device.ends_with_ceph and not self._block_suffices(outage):
-            self._block(lease, outage, skipped=[KEEPS_POWER], reads_on=power is Power.ON)
+            self._block(lease, outage, skipped=[KEEPS_POWER])
         return True
 
-    def _block(
-        self, lease: LeaderLease, outage: Outage, skipped: Sequence[str] = (), *, reads_on: bool = False
-    ) -> bool:
+    def _block(self, lease: LeaderLease, outage: Outage, skipped: Sequence[str] = ()) -> bool:
         """Go straight to the level `ceph`, if its conditions hold."""
-        if self._objection(lease, outage, is_off=False, blocked_only=True, reads_on=reads_on):
+        if self._objection(lease, outage, is_off=False, blocked_only=True):
             return False
         self._fence(lease, outage, (), is_off=False, skipped=skipped)
         return True
@@ -194,8 +196,10 @@ class Fencer:
             ended = replace(fencing, state=FencingState.DONE, reason="; ".join(skipped))
         else:
             ended = self._switch_off(lease, fencing, levels, find_objection)
+            if ended.power is Power.ON:
+                self._read_on_at[name] = ctx.elapsed()
             if ended.power is not Power.OFF and self.devices[name].ends_with_ceph:
-                objection = find_objection(is_off=False, blocked_only=True, reads_on=ended.power is Power.ON)
+                objection = find_objection(is_off=False, blocked_only=True)
                 ended = _continued_with_ceph(ended, objection)
         if ended.state is FencingState.DONE:
             ctx.fault("reconciler_after_power_off")
@@ -218,11 +222,11 @@ class Fencer:
         *,
         is_off: bool,
         blocked_only: bool = False,
-        reads_on: bool = False,
     ) -> str | None:
         """Check all conditions. The ledger is read after the slow ones, so that its facts are fresh."""
         ctx = self.ctx
         name = seen.name
+        reads_on = ctx.elapsed() - self._read_on_at.get(name, float("-inf")) < READS_ON_SECONDS
         needed_server = None if is_off else ControlHosts(ctx).why_needed(self.devices[name].runs)
         try:
             node = nodes.get(ctx.database, name)
