@@ -165,11 +165,21 @@ def test_unusable_file_behind_url_is_refused(fleet: Fleet, new_name: Names) -> N
             ("cut.qcow2", (), "cut.qcow2 is truncated"),
             ("page.qcow2", (), "page.qcow2 is a web page"),
             ("a.qcow2", ("--digest", "0" * 64), "has the SHA-256"),
-            ("a.qcow2", ("--digest", "0" * 128), "needs the SHA-256"),
+            ("a.qcow2", ("--digest", "0" * 128), "has the SHA-512"),
         ):
             assert problem in fleet("image", "add", name, f"{web.url}/{file}", *options).err
         assert "no such image" in fleet("image", "show", name).err
         assert fleet("--json", "image", "add", name, f"{web.url}/a.qcow2").json["url"] == f"{web.url}/a.qcow2"
+
+
+def test_url_is_verified_by_its_sha512(fleet: Fleet, new_name: Names) -> None:
+    content = raw(9090)
+    sha512 = hashlib.sha512(content).hexdigest()
+
+    with serving({"disk.raw": content}) as web:
+        added = fleet("--json", "image", "add", new_name("web"), f"{web.url}/disk.raw", "--digest", sha512).json
+
+    assert (added["sha256"], added["has_copy"]) == (digest(content), True)
 
 
 def test_checksum_files_and_names_of_files_are_understood(fleet: Fleet, new_name: Names, tmp_path: Path) -> None:

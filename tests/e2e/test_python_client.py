@@ -135,6 +135,8 @@ def test_images_and_snapshots(client, tmp_path):
     sha256 = hashlib.sha256(qcow2()).hexdigest()
     with pytest.raises(InvalidArgument, match=sha256):
         client.images.add("uploaded", file, sha256=64 * "0")
+    with pytest.raises(InvalidArgument, match=hashlib.sha512(file.read_bytes()).hexdigest()):
+        client.images.add("uploaded", file, sha512=128 * "0")
     assert client.images.add("uploaded", file).sha256 == sha256
     with serving({"disk.qcow2": qcow2()}) as server:
         assert client.images.add("fetched", f"{server.url}/disk.qcow2", sha256=sha256).url

@@ -275,6 +275,7 @@ def test_image_is_replaced_only_for_another_content(tmp_path: Path) -> None:
     assert replaced_by(source=str(tmp_path / "other")) == ["source"]
     assert replaced_by(source="https://mirror.example/disk") == ["source"]
     assert replaced_by(sha256="0" * 64) == ["sha256"]
+    assert replaced_by(sha512="0" * 128) == ["sha512"]
 
 
 @pytest.mark.parametrize(("before", "after", "sent"), [(None, 900, 900), (900, None, 60)])

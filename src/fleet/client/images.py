@@ -28,20 +28,26 @@ class Images:
         source: StrPath,
         *,
         sha256: str | None = None,
+        sha512: str | None = None,
         initrd: StrPath | None = None,
         arch: str | None = None,
         firmware: str | None = None,
         min_disk_gb: int | None = None,
         on_chunk: Callable[[], object] = lambda: None,
     ) -> Image:
-        """Upload a local file, or have the API download a URL. `sha256` checks either. A kernel needs its `initrd`.
+        """Upload a local file, or have the API download a URL. A kernel needs its `initrd`.
 
+        `sha256` and `sha512` check the file or the URL.
         Without `arch`, a disk gets the architecture in its file name or in `name`, or else that of the API's host.
         `on_chunk` is called for each MiB of a local file that is hashed or sent, and may raise to give up.
         """
         if not arch and initrd is None and not is_url(source):  # the API reads a kernel's from its header
             arch = arch_of_file(Path(source)) or None
         fields = without_none(name=name, arch=arch, firmware=firmware, min_disk_gb=min_disk_gb)
+        if sha512 and is_url(source):
+            fields["sha512"] = sha512.lower()
+        elif sha512:
+            _checked_digest(Path(source).expanduser(), 512, sha512.lower(), on_chunk)
         files = {}
         for prefix, location, expected in (("", source, sha256 and sha256.lower()), ("initrd_", initrd, None)):
             if location is None:
@@ -51,10 +57,7 @@ class Images:
                 fields[f"{prefix}sha256"] = expected or ""
                 continue
             path = Path(location).expanduser()
-            digest = file_sha256(path, on_chunk)
-            if expected and digest != expected:
-                message = f"{path} has the SHA-256 {digest}, not {expected}"
-                raise InvalidArgument(message, "it may be damaged; download it again")
+            digest = _checked_digest(path, 256, expected, on_chunk)
             fields[f"{prefix}sha256"] = digest
             files[digest] = FileBody(path, path.stat().st_size, on_chunk)
         return self.register(fields, files)
@@ -104,13 +107,21 @@ def arch_of_file(path: Path, *, option: str = "arch") -> str:
 
 
 def file_sha256(path: Path, on_chunk: Callable[[], object] = lambda: None) -> str:
+    return _checked_digest(path, 256, None, on_chunk)
+
+
+def _checked_digest(path: Path, bits: int, expected: str | None, on_chunk: Callable[[], object]) -> str:
     try:
         if path.exists() and not path.is_file():
             raise InvalidArgument(f"{path} is not a regular file")
         size = path.stat().st_size
     except OSError as error:
         raise InvalidArgument(f"{path} cannot be read: {reason(error)}") from None
-    digest = hashlib.sha256()
+    digest = hashlib.new(f"sha{bits}")
     for chunk in FileBody(path, size, on_chunk):
         digest.update(chunk)
-    return digest.hexdigest()
+    found = digest.hexdigest()
+    if expected and found != expected:
+        message = f"{path} has the SHA-{bits} {found}, not {expected}"
+        raise InvalidArgument(message, "it may be damaged; download it again")
+    return found

@@ -25,6 +25,7 @@ class ImageResource(FleetResource):
         Argument("name", TEXT, Change.REPLACES, "The name by which instances use it"),
         Argument("source", TEXT, Change.REPLACES, "The local file or the URL of a disk, or of a Linux kernel"),
         Argument("sha256", TEXT, Change.REPLACES, "The digest that `source` must have", Unknown, str.lower),
+        Argument("sha512", TEXT, Change.REPLACES, "Like `sha256`, but fleet does not store it", "", str.lower),
         Argument("initrd", TEXT, Change.REPLACES, "The local file or the URL of a kernel's initramfs", ""),
         Argument("arch", TEXT, Change.REPLACES, "amd64 or arm64; default: detected", Unknown, parse_arch),
         Argument("firmware", TEXT, Change.REPLACES, "bios or uefi; default: detected", Unknown),
@@ -72,7 +73,7 @@ class ImageResource(FleetResource):
 
     @reporting
     def create(self, ctx: CreateContext, planned: State) -> State:
-        options = {name: planned[name] for name in ("sha256", "arch", "firmware", "min_disk_gb", "initrd")}
+        options = {name: planned[name] for name in ("sha256", "sha512", "arch", "firmware", "min_disk_gb", "initrd")}
         options = {name: value for name, value in options.items() if is_known(value) and value}
         images = self.connection.client.images
         try:
@@ -96,6 +97,8 @@ class ImageResource(FleetResource):
         for location, digest in DIGEST_OF.items():
             if (current[digest] or "").lower() == (actual[digest] or ""):
                 actual[location] = current[location]
+        if (current["sha256"] or "").lower() == actual["sha256"]:
+            actual["sha512"] = current.get("sha512") or ""
         return self.refreshed(current, actual)
 
     def update(self, ctx: UpdateContext, current: State, planned: State) -> State:
@@ -124,6 +127,7 @@ def _state_of(image: Image) -> State:
         "name": image.name,
         "source": image.url or "",
         "sha256": image.sha256,
+        "sha512": "",
         "initrd": image.initrd_url or "",
         "initrd_sha256": image.initrd_sha256,
         "arch": image.arch,

@@ -83,6 +83,7 @@ class ImageBody(StrictModel):
     sha256: Digest = ""
     path: LocalPath = ""
     url: Url = ""
+    sha512: str = Field("", pattern=r"^([0-9a-f]{128})?$", description="Checks the file at `url`; it is not stored")
     initrd_sha256: Digest = ""
     initrd_path: LocalPath = ""
     initrd_url: Url = ""
@@ -98,6 +99,8 @@ class ImageBody(StrictModel):
             raise ValueError("needs sha256 (of an upload), path or url")
         if (self.path and self.url) or (self.initrd_path and self.initrd_url):
             raise ValueError("a file has a path or a url, not both")
+        if self.sha512 and not self.url:
+            raise ValueError("sha512 checks only a url; give the sha256 of an upload or a path")
         return self
 
 
@@ -166,7 +169,7 @@ async def add_image(
     initrd = Source(sha256=body.initrd_sha256, path=body.initrd_path, url=body.initrd_url)
     wanted = NewImage(
         name=body.name,
-        file=Source(sha256=body.sha256, path=body.path, url=body.url),
+        file=Source(sha256=body.sha256, path=body.path, url=body.url, sha512=body.sha512),
         initrd=initrd if initrd != Source() else None,
         arch=body.arch,
         firmware=body.firmware,

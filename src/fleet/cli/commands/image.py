@@ -52,7 +52,7 @@ def add(
         Option(case_sensitive=False, help="Default: uefi on arm64 and for a disk without BIOS boot code, else bios"),
     ] = None,
     digest: Annotated[
-        str | None, Option("--digest", "--sha256", parser=_digest, metavar="HEX", help="SHA-256, or a file's SHA-512")
+        str | None, Option("--digest", "--sha256", parser=_digest, metavar="HEX", help="Its SHA-256 or SHA-512")
     ] = None,
     min_disk: Annotated[int | None, Option(parser=disk_gb, metavar="SIZE", help="Default: the image's size")] = None,
 ) -> None:
@@ -78,11 +78,10 @@ def add(
                 files[sha256] = _with_progress(path, "sent", bars)
             elif not source.startswith(("http://", "https://")):
                 raise Misused(f"{source} is not a http:// or https:// address", "for a local file, give its path")
-            elif len(expected) > SHA256_DIGITS:
-                raise Misused("--digest: a URL needs the SHA-256", "without --digest, the service computes it")
             else:
                 note(f"the service downloads {source}, which may take minutes")
-                body |= {f"{prefix}url": source, f"{prefix}sha256": expected}
+                algorithm = "sha512" if len(expected) > SHA256_DIGITS else "sha256"
+                body |= {f"{prefix}url": source, f"{prefix}{algorithm}": expected}
         image = cli.api.images.register(body, files).raw
     if image.get("has_copy") is False:
         warn(

@@ -35,6 +35,7 @@ class Source:
     sha256: str = ""
     path: str = ""
     url: str = ""
+    sha512: str = ""  # only with `url`
 
     @property
     def field(self) -> str:
@@ -129,7 +130,7 @@ def _import_file(
     field = f"initrd_{source.field}" if is_initrd else source.field
     try:
         if source.url:
-            imported, facts = import_url(store, source.url, source.sha256, facts_of, hand_over_at)
+            imported, facts = import_url(store, source.url, source.sha256, facts_of, hand_over_at, sha512=source.sha512)
             stored.append(imported.sha256)
             return imported, facts
         if not source.path:

@@ -25,16 +25,19 @@ _log = get_logger(__name__)
 
 
 def import_url(
-    store: ImageStore, url: str, sha256: str, identify: Callable[..., Facts], hand_over_at: float
+    store: ImageStore, url: str, sha256: str, identify: Callable[..., Facts], hand_over_at: float, *, sha512: str = ""
 ) -> tuple[ImageFile, Facts]:
     """Download a file into the store.
 
     The file is accepted without a copy if the store is full, or if `sha256` is given and `hand_over_at` passes. The
-    first node that downloads it supplies the copy then (`agent/image_copies.py`).
+    first node that downloads it supplies the copy then (`agent/image_copies.py`). Nodes verify only the SHA-256,
+    so a file with `sha512` is always read to its end.
     """
-    remote = _RemoteFile(url, knows_digest=bool(sha256))
+    knows_digest = bool(sha256 or sha512)
+    may_hand_over = bool(sha256) and not sha512
+    remote = _RemoteFile(url, knows_digest=knows_digest)
     deadline = CopyDeadline(time.monotonic(), GRACE_SECONDS)
-    with _download_errors(url), open_url(url, knows_digest=bool(sha256)) as answer:
+    with _download_errors(url), open_url(url, knows_digest=knows_digest) as answer:
         length = answer.length
         head = answer.read(HEAD_BYTES)
         if length is not None and len(head) < min(length, HEAD_BYTES):
@@ -48,25 +51,27 @@ def import_url(
                 if copy.size > FILE_BYTES_MAX:
                     raise BadImage(f"{url} is larger than any image that can be added")
                 now = time.monotonic()
-                if sha256 and length and copy.size < length and now > hand_over_at:
+                if may_hand_over and length and copy.size < length and now > hand_over_at:
                     return ImageFile(sha256, length, url), remote.facts(identify, head, length)
                 # Only a whole MiB counts as progress, or a trickle would hold one of the API's threads for ever.
                 remaining_mb = ((length or FILE_BYTES_MAX) - copy.size) // 2**20
                 deadline.observe((remaining_mb,), now)
                 if now > deadline.ends_at:
                     raise BadImage(f"{url} has stalled after {copy.size} bytes; try again, or use another server")
-            found = copy.digest.hexdigest()
+            found = copy.sha256.hexdigest()
             if length is not None and copy.size < length:
                 raise BadImage(f"{url} ended after {copy.size} of {length} bytes; try again")
             if sha256 not in {"", found}:
                 raise BadImage(f"{url} has the SHA-256 {found}, not {sha256}")
+            if sha512 not in {"", copy.sha512.hexdigest()}:
+                raise BadImage(f"{url} has the SHA-512 {copy.sha512.hexdigest()}, not {sha512}")
             facts = (
                 identify(copy.partial_file.file, copy.size)
                 if copy.partial_file
                 else remote.facts(identify, head, copy.size)
             )
             # Without a length or chunks, a broken connection looks like the end of the file.
-            is_complete = length is not None or answer.chunked or sha256 or facts.proves_length
+            is_complete = length is not None or answer.chunked or knows_digest or facts.proves_length
             if not (is_complete or remote.ends_at(copy.size)):
                 problem = "may be cut off: its server does not tell its length"
                 raise BadImage(f"{url} {problem}; give its SHA-256, or download it and add the file")
@@ -78,14 +83,16 @@ class _Copy:
     """Measures a download, and writes it to a partial file for as long as the store has space."""
 
     def __init__(self, store: ImageStore, wanted_bytes: int) -> None:
-        self.digest = hashlib.sha256()
+        self.sha256 = hashlib.sha256()
+        self.sha512 = hashlib.sha512()
         self.size = 0
         self.partial_file: PartialFile | None = None
         with self._while_possible():
             self.partial_file = PartialFile(store, wanted_bytes)
 
     def write(self, piece: bytes) -> None:
-        self.digest.update(piece)
+        self.sha256.update(piece)
+        self.sha512.update(piece)
         self.size += len(piece)
         if self.partial_file:
             with self._while_possible():

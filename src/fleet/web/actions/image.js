@@ -32,6 +32,7 @@ function byUrl() {
       NAME,
       { name: "url", label: "URL", type: LONG_TEXT, required: true, hint: FORMATS },
       { name: "sha256", label: "SHA-256", type: DIGEST, hint: "If given, a file that differs is refused." },
+      { name: "sha512", label: "SHA-512", type: DIGEST, hint: "If the publisher gives no SHA-256." },
       { name: "initrd_url", label: "Initramfs URL", type: LONG_TEXT, hint: INITRD_HINT },
       ...OPTIONS,
     ],

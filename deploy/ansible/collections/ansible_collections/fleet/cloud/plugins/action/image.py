@@ -72,7 +72,7 @@ class ActionModule(FleetAction):
         return identity
 
     def _fields(self, run: ModuleRun) -> dict[str, Any]:
-        fields = run.given("sha256", *PROPERTIES)
+        fields = run.given("sha256", "sha512", *PROPERTIES)
         fields["source"] = self._located(run.options["src"])
         if run.options["initrd"]:
             fields["initrd"] = self._located(run.options["initrd"])

@@ -27,6 +27,9 @@ options:
   sha256:
     description: The SHA-256 that O(src) must have. With it, a run that finds the image does not read the file.
     type: str
+  sha512:
+    description: The SHA-512 that O(src) must have when it is added. It is not compared with an existing image.
+    type: str
   initrd:
     description: The initramfs of a kernel, as a URL or a path.
     type: str
