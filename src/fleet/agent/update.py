@@ -1,4 +1,5 @@
 """Copying an instance's name, request and protection from the ledger to its domain, for a rebuild of the ledger.
+The driver also applies the request's rate limits.
 
 This is no operation. The domain shows the revision that it has, and the worker writes again whenever that differs:
 

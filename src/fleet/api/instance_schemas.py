@@ -130,6 +130,9 @@ class InstanceAnswer(ResponseModel):
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     restart: RestartPolicy
     shutdown_seconds: int = Field(description="A stop or reboot cuts the power after this time")
+    disk_iops: int = source("request.disk_iops", 0, "Operations a second for all its disks together; 0: no limit")
+    disk_rate_mb: int = source("request.disk_rate_mb", 0, "MiB/s for all its disks together; 0: no limit")
+    network_rate_mb: int = source("request.network_rate_mb", 0, "MiB/s for each interface and direction; 0: no limit")
     wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
     origin: Origin = Field(description="`rebuilt` means from its domain after a database loss")

@@ -7,6 +7,8 @@ API_NAMES: Final = {
     "max_memory": "max_memory_mb",
     "disk": "disk_gb",
     "data_disk": "data_disks",
+    "disk_rate": "disk_rate_mb",
+    "network_rate": "network_rate_mb",
     "huge_pages": "huge_pages_mb",
     "ssh_key": "ssh_keys",
     "tag": "tags",

@@ -24,7 +24,7 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
     shown: dict[str, Any] = {}
     for name, value in instance.items():
         if name in {"pause_reason", "panicked", "node_missing"} or (
-            name in {"unconfirmed_disks", "disk_move"} and not value
+            name in {"unconfirmed_disks", "disk_move", "disk_iops", "disk_rate_mb", "network_rate_mb"} and not value
         ):
             continue
         if name == "state":

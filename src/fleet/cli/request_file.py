@@ -13,6 +13,7 @@ from fleet.cli.field_names import API_NAMES
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
+from fleet.cli.rate_options import rate_mb
 from fleet.cli.sizes import page_size_mb, size_gib, size_mib
 from fleet.client.errors import reason
 from fleet.config.plain_file import read_plain, syntax_hints
@@ -110,6 +111,8 @@ def _convert(field: str, value: Any) -> Any:
         return size_gib(str(value))
     if field == "data_disks":
         return [] if value is None else parse_disks(value)
+    if field in {"disk_rate_mb", "network_rate_mb"}:
+        return rate_mb(str(value))
     if field == "huge_pages_mb":
         return page_size_mb(str(value))
     if field in {"cpus", "max_cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():

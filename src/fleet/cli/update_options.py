@@ -10,6 +10,7 @@ from fleet.cli.completion import node_option
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
+from fleet.cli.rate_options import RateOptions
 from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
 
@@ -17,7 +18,7 @@ Texts = list[str] | None
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpdateOptions:
+class UpdateOptions(RateOptions):
     name: Annotated[str | None, Option(help="The new name")] = None
     tag: Annotated[Texts, Option(metavar="K[=V]", help="Add or change a tag; repeatable")] = None
     untag: Annotated[Texts, Option(metavar="K", help="Remove a tag; repeatable")] = None
@@ -64,6 +65,7 @@ class UpdateOptions:
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(shutdown_seconds=self.shutdown_timeout)
+        body |= self.rate_fields()
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body

@@ -52,6 +52,9 @@ class InstanceFields(TypedDict, total=False):
     sleep_after_idle_seconds: int
     restart: str
     shutdown_seconds: int
+    disk_iops: int
+    disk_rate_mb: int
+    network_rate_mb: int
     wait_for_capacity_seconds: int
     make_room: bool
     unique_name: bool
@@ -72,6 +75,9 @@ class InstanceChanges(TypedDict, total=False):
     snapshot_keep: int
     restart: str
     shutdown_seconds: int
+    disk_iops: int
+    disk_rate_mb: int
+    network_rate_mb: int
     force: bool
     dry_run: bool
 

@@ -106,6 +106,9 @@ class Instance(Record):
     sleep_after_idle_seconds: int
     restart: str
     shutdown_seconds: int = 0
+    disk_iops: int = 0
+    disk_rate_mb: int = 0
+    network_rate_mb: int = 0
     wait_for_capacity_seconds: int
     external: bool
     origin: str

@@ -423,7 +423,7 @@ class Hypervisor(Protocol):
         return ()
 
     def write_record(self, uuid: str, record: DomainRecord) -> None:
-        """Replace the domain's record without disturbing its guest. A missing domain is no error."""
+        """Replace the domain's record, and apply its rate limits, also while it runs. A missing domain is no error."""
 
     def delete(self, uuid: str, *, keep_disks: bool = False, pools: Collection[str] = (DEFAULT_POOL,)) -> None:
         """Remove the domain, and its folders in exactly these pools. A missing domain is no error."""

@@ -34,6 +34,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
+from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints, pin_constraint
@@ -50,6 +51,7 @@ WRITE = Sql(f"""
 """)
 # A process reads a node's guests again only when its generation has changed (`nodes/guest_rows.py`).
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id IN :nodes")
+WORKERS = Sql("SELECT worker FROM nodes WHERE id IN :nodes AND worker IS NOT NULL")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
 CHANGED_SINCE = Sql(f"""
@@ -96,6 +98,9 @@ def update(
         result = _changed(before, wanted)
         if "protected" in result.changed and result.after.protected:
             _require_no_rebuild(conn, before)
+        if any(name in LIMIT_FIELDS for name in result.changed):
+            for worker in WORKERS.scalars(conn, nodes=[charge.node_id for charge in held]):
+                require_enforceable(result.after.request, json.loads(worker))
         if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
             if len(held) > 1:
                 problem = "the instance is being moved; change its tags, rules, labels or pin when that has ended"

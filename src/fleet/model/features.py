@@ -22,6 +22,8 @@ class Feature(StrEnum):
     HARDWARE = "hardware"  # gives guests cores, huge pages and devices, and replaces the devices of a stopped one
     LEFTOVERS = "leftovers"  # lists and purges the files in its pools, and sets a dropped disk aside
     MIGRATION_LIMITS = "migration_limits"  # limits the bandwidth of a migration, and finishes it on request
+    DISK_LIMITS = "disk_limits"  # limits the operations and the rate of a guest's disks
+    NETWORK_LIMITS = "network_limits"  # limits the rate of a guest's interfaces, which needs a privileged libvirt
     MOVE_DISK = "move_disk"  # moves a disk to another pool
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation
     ROOT_POOL = "root_pool"  # keeps a root disk, with the UEFI variables, in any pool

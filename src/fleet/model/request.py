@@ -36,6 +36,7 @@ from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape,
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
+from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate, RateLimits
 from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
 from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
@@ -267,6 +268,11 @@ class InstanceRequest(StrictModel):
     shutdown_seconds: Annotated[
         ShutdownSeconds, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
     ] = SHUTDOWN_SECONDS_DEFAULT
+    disk_iops: Annotated[DiskIops, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = 0
+    disk_rate_mb: Annotated[DiskRate, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = 0
+    network_rate_mb: Annotated[
+        NetworkRate, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = 0
     wait_for_capacity_seconds: Annotated[int, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = (
         Field(default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long")
     )
@@ -385,7 +391,7 @@ class InstanceRequest(StrictModel):
     @classmethod
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
         of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds")
-        of_its_host = ("dedicated", "huge_pages_mb", "data_disks")
+        of_its_host = ("dedicated", "huge_pages_mb", "data_disks", *LIMIT_FIELDS)
         given = [name for name in of_a_guest + of_its_host if info.data.get(name)]
         if info.data.get("pool", DEFAULT_POOL) != DEFAULT_POOL:
             given.append("pool")
@@ -571,6 +577,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.SHUTDOWN_TIMEOUT.value)
         if self.snapshot or self.snapshot_every_seconds:
             needed.add(Feature.SNAPSHOTS.value)
+        if self.disk_iops or self.disk_rate_mb or self.network_rate_mb:
+            needed.update(RateLimits.of(vars(self)).features)
         if self.custom_resources:
             needed.add(Feature.CUSTOM_RESOURCES.value)
         if self.dedicated or self.huge_pages_mb or self.device_names:

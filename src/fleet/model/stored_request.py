@@ -44,6 +44,9 @@ class StoredRequest(TypedDict, total=False, closed=True):
     sleep_after_idle_seconds: int
     restart: str
     shutdown_seconds: int
+    disk_iops: int
+    disk_rate_mb: int
+    network_rate_mb: int
     wait_for_capacity_seconds: int
     external: bool
 

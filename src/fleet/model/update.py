@@ -10,6 +10,7 @@ from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
 from fleet.model.json_schemas import without_defaults
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate, RateLimits
 from fleet.model.request import (
     Affinity,
     InstanceRequest,
@@ -52,6 +53,9 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
     snapshot_keep: SnapshotCount = Field(default=0, description="Scheduled snapshots to keep")
     restart: Restart = RestartPolicy.NO
     shutdown_seconds: ShutdownSeconds = SHUTDOWN_SECONDS_DEFAULT
+    disk_iops: DiskIops = 0
+    disk_rate_mb: DiskRate = 0
+    network_rate_mb: NetworkRate = 0
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
 
@@ -65,7 +69,7 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
         """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
         given = self.model_fields_set
         body = self.model_dump(
-            mode="json", include=given & {"restart", "shutdown_seconds", "placement_rules", "affinity"}
+            mode="json", include=given & {"restart", "shutdown_seconds", "placement_rules", "affinity", *LIMIT_FIELDS}
         )
         if body.get("affinity") == {}:
             body["affinity"] = None
@@ -128,6 +132,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "metadata": _merged(stored.get("metadata"), {"affinity": None}),
         "restart": stored.get("restart", RestartPolicy.NO.value),
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
+        **RateLimits.of(stored)._asdict(),
     }
 
 

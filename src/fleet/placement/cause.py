@@ -9,6 +9,8 @@ from dataclasses import dataclass, replace
 from fleet.model import custom_resources, storage_pools
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.labels import selector_text
+from fleet.model.rate_limits import unlimitable, user_network_problem
+from fleet.model.request import Reason
 from fleet.model.resources import DIMENSIONS, amount_text
 from fleet.model.rules import within_keys
 from fleet.placement import locked_memory, stocks
@@ -53,6 +55,9 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
                     f"{name} is a `user` network, where QEMU chooses the address; use a bridge or a libvirt network"
                 )
                 return Cause("invalid_request", "fixed_addresses", sentence=f"fixed_addresses: {problem}")
+    rate_problem = network_rate_problem(query, frame)
+    if rate_problem is not None:
+        return Cause("invalid_request", "network_rate_mb", sentence=f"network_rate_mb: {rate_problem}")
     if undeclared := undeclared_resource(query, frame):
         return Cause("invalid_request", "custom_resources", sentence=f"custom_resources: {undeclared}")
     if misspelled := unknown_pool(query, frame):
@@ -224,3 +229,15 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
 
 def _gpu_text(query: PlacementQuery) -> str:
     return "asked: " + " x ".join(filter(None, (str(query.gpus.count), query.gpus.kind, query.gpus.profile)))
+
+
+def network_rate_problem(query: PlacementQuery, frame: FleetColumns) -> str | None:
+    """Say so if a new guest with a network rate would have a `user` network on every node."""
+    request = query.request
+    if not request.network_rate_mb or request.reason is not Reason.CREATE:
+        return None
+    offers = [offer for offer in frame.nodes.offers if set(request.networks).issubset(offer.networks)]
+    found = [unlimitable(request.networks, offer.networks, offer.user_networks) for offer in offers]
+    if not found or not all(found):
+        return None
+    return f"{user_network_problem(min(found)[0])}, or no network rate (the namespace's ceiling may have set it)"

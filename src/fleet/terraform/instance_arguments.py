@@ -18,6 +18,7 @@ from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile
 from fleet.model.guest import parse_user_data, user_data_digest
 from fleet.model.input_errors import invalid, refusal_of
+from fleet.model.rate_limits import RateLimits
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import parse_rules, trim_tags
 from fleet.model.sizes import Size
@@ -134,6 +135,9 @@ _LISTED: Final = (
     Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
     Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
     Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
+    Argument("disk_iops", NUMBER, Change.IN_PLACE, "A limit for all disks together; default: the ceiling", Unknown),
+    Argument("disk_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for all disks together; default: the ceiling", Unknown),
+    Argument("network_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for each interface; default: the ceiling", Unknown),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
     Argument("networks", TEXTS, Change.REPLACES, "Default: the node's first network", [], without_nulls),
@@ -244,6 +248,7 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
     digest = instance["user_data_sha256"]
     return values | {
         **{name: size[name] for name in Size._fields},
+        **RateLimits.of(instance)._asdict(),
         "data_disks": data_disks.value_of(instance.get("data_disks", ())),  # compat(0.2.0): its API has none
         "fixed_addresses": {
             network: {name: fixed.get(name) for name in ADDRESSES.fields}

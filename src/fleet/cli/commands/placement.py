@@ -21,6 +21,7 @@ from fleet.cli.names import find_snapshot, resolve_instance, split
 from fleet.cli.network_option import LISTS, network_fields
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, warn
+from fleet.cli.rate_options import RateOptions
 from fleet.cli.recovery_forecast import print_obstacles, read_forecast, show_forecast
 from fleet.cli.resize_text import target_size
 from fleet.cli.resource_option import resized_resources, resource_fields, resource_option
@@ -100,7 +101,7 @@ class GuestOptions:
 
 
 @dataclass(frozen=True, kw_only=True)
-class InstanceOptions(ConstraintOptions, GuestOptions):
+class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
     node: Annotated[str | None, node_option("Only on this node")] = None
     affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Tags that neighbours must or should have")] = None
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None

@@ -186,6 +186,9 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
+            features.append(Feature.DISK_LIMITS)
+            if host.qemu_user is not None:
+                features.append(Feature.NETWORK_LIMITS)
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:

@@ -7,22 +7,29 @@ A restore makes the saved copy the live one. It may be older than fleet's last c
 from typing import Any
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor.libvirt.rate_limits import change_limits
 from fleet.hypervisor.libvirt.xml.domain import metadata_in, record_metadata
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
+from fleet.hypervisor.libvirt.xml.rate_limits import limits_in
 from fleet.model.domain import DomainRecord
+from fleet.model.rate_limits import RateLimits
 
 
 def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
     """Write the live copy last. Its revision is the one that is read, so a write that is cut short is repeated."""
-    copies = {}
+    definitions = {}
     if domain.isPersistent():
-        copies[lib.VIR_DOMAIN_AFFECT_CONFIG] = metadata_in(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+        definitions[lib.VIR_DOMAIN_AFFECT_CONFIG] = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE)
     if domain.isActive():
-        copies[lib.VIR_DOMAIN_AFFECT_LIVE] = metadata_in(domain.XMLDesc(0))
+        definitions[lib.VIR_DOMAIN_AFFECT_LIVE] = domain.XMLDesc(0)
+    copies = {flags: metadata_in(xml) for flags, xml in definitions.items()}
     any_metadata = next(filter(None, copies.values()), None)
     if any_metadata is None:
         return
+    limits = RateLimits.of(record.request)
+    had_network_rate = any(limits_in(copy).network_rate_mb for copy in copies.values())
     for flags, own_metadata in copies.items():
+        change_limits(domain, definitions[flags], flags, limits, had_network_rate=had_network_rate)
         metadata = {**(own_metadata or any_metadata), **record_metadata(record)}
         if (
             metadata == own_metadata

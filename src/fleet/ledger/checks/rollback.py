@@ -81,6 +81,16 @@ FEATURES: Final = (
         remedy="in the database, run: DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL",
     ),
     _Feature(
+        since="r0027",
+        name="rate limits",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND COALESCE(
+                JSON_EXTRACT(request, '$.disk_iops'), JSON_EXTRACT(request, '$.disk_rate_mb'),
+                JSON_EXTRACT(request, '$.network_rate_mb')) IS NOT NULL ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="update the instance with --disk-iops 0 --disk-rate 0 --network-rate 0",
+    ),
+    _Feature(
         since="r0026",
         name="the fast pace of recovery",
         users=Sql("""

@@ -1,22 +1,29 @@
 """networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
+from fleet.model.rate_limits import unlimitable
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 MISSING = DropReason("network_missing", "the node lacks a network of the request")
 NO_FIXED = DropReason("user_network", "a network with fixed addresses is a `user` network on the node")
+NO_RATE = DropReason("rate_on_user_network", "a network with a rate limit is a `user` network on the node")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     wanted = set(query.request.networks)
-    if not wanted or not frame.nodes.offers:
+    if not (wanted or query.request.network_rate_mb) or not frame.nodes.offers:
         return None
     offers = frame.nodes.coded("offer")
     dropped = [(MISSING, offers.where(lambda offer: not wanted.issubset(offer.networks)))]
     fixed = query.request.fixed_addresses.keys()
     if fixed:
         dropped.append((NO_FIXED, offers.where(lambda offer: not fixed.isdisjoint(offer.user_networks))))
+    if query.request.network_rate_mb:
+        names = query.request.networks
+        dropped.append(
+            (NO_RATE, offers.where(lambda offer: bool(unlimitable(names, offer.networks, offer.user_networks))))
+        )
     return dropped
 
 
@@ -31,13 +38,20 @@ _FIXED = {"addresses": ["192.0.2.50/24"]}
 
 STAGE = Filter(
     order=10,
-    reasons=(MISSING, NO_FIXED),
+    reasons=(MISSING, NO_FIXED, NO_RATE),
     drops=drops,
     figures=figures,
     spares_resize_home=True,
     examples=(
         Example("a node whose worker has not reported", request={"networks": ["dmz"]}),
         Example("no network requested", node=_NODE),
+        Example("a rate limit on the default network", request={"network_rate_mb": 10}, node=_NODE),
+        Example(
+            "a rate limit on a `user` network",
+            NO_RATE,
+            request={"networks": ["nat"], "network_rate_mb": 10},
+            node=_NODE,
+        ),
         Example("both networks exist", request={"networks": ["nat", "lan"]}, node=_NODE),
         Example("one of two networks exists", MISSING, request={"networks": ["lan", "dmz"]}, node=_NODE),
         Example(

@@ -9,10 +9,11 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
-from fleet.model.errors import ConstraintsBroken, NodeNotFound
+from fleet.model.errors import ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
@@ -28,7 +29,7 @@ TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
 # These decide where an evacuation can put the instance.
-RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds"}
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds", *LIMIT_FIELDS}
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -45,6 +46,10 @@ def update_instance(
     """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
+    if not wanted.model_fields_set.isdisjoint(LIMIT_FIELDS):
+        if namespace is not None:
+            raise Forbidden("only the admin can change the rate limits of an instance")
+        require_machine(instance)
     if wanted.snapshot_every_seconds:
         require_own_disk(db, instance)
     pin = wanted.placement.node

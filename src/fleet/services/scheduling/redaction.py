@@ -40,6 +40,7 @@ _OPEN_STAGES: Final = {
     ("invalid_request", "custom_resources"),
     ("invalid_request", "data_disks"),
     ("invalid_request", "pool"),
+    ("invalid_request", "network_rate_mb"),
     ("out_of_capacity", "image"),
     ("out_of_capacity", "failure_reserve"),
 }

@@ -4,6 +4,7 @@ import { request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
 import { warningsOf } from "../ui/widgets.js";
+import { changedRates, rateFields } from "./rates.js";
 import { hasOwnDisk, scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
 
@@ -11,6 +12,9 @@ const LABELS = {
   "placement.node": "pin",
   "placement.labels": "node labels",
   placement_rules: "rules",
+  disk_iops: "disk IOPS",
+  disk_rate_mb: "disk rate",
+  network_rate_mb: "network rate",
   protected: "protection",
   restart: "restart policy",
   shutdown_seconds: "shutdown timeout",
@@ -68,7 +72,13 @@ export function update(instance) {
     snapshot_every_seconds: instance.snapshot_every_seconds || undefined,
     snapshot_keep: instance.snapshot_every_seconds ? instance.snapshot_keep : undefined,
   };
-  const send = (body, more) => request("PATCH", `/instances/${instance.uuid}`, { ...changes(before, body), ...more });
+  const setsRates = session.admin && !instance.external;
+  const send = (body, more) =>
+    request("PATCH", `/instances/${instance.uuid}`, {
+      ...changes(before, body),
+      ...(setsRates && changedRates(instance, body)),
+      ...more,
+    });
   return {
     intro: "The guest is neither restarted nor moved.",
     fields: [
@@ -87,6 +97,7 @@ export function update(instance) {
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
       ...(hasOwnDisk(instance) ? scheduleFields(before) : []),
       !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
+      ...(setsRates ? rateFields(instance) : []),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
       !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
       { name: "force", label: "Force it if it breaks a constraint", type: FLAG },

@@ -2,6 +2,7 @@
 
 import { hardwareFields } from "../actions/hardware.js";
 import { previewPlacement, remedies } from "../actions/placement.js";
+import { rateFields } from "../actions/rates.js";
 import { scheduleFields } from "../actions/schedule.js";
 import { shutdownField } from "../actions/shutdown.js";
 import { FIXED_ADDRESSES, LIST_KEYS, withFixedNetworks } from "../lib/addresses.js";
@@ -112,6 +113,7 @@ const fieldGroups = (admin, linked) => ({
       hint: "Counts or PCI devices. One name=amount per line, such as licence=1.",
     },
   ],
+  "Rate limits": rateFields({}, "the ceiling, if any"),
   "Live resize": [
     { name: "max_cpus", label: "Maximum vCPUs", type: INTEGER, hint: "More needs a stop and a start." },
     { name: "max_memory_mb", label: "Maximum memory", type: MEMORY },

@@ -1,6 +1,7 @@
 // One instance, with its decision, load, operations, console and events.
 
 import { instanceActions } from "../actions/instance.js";
+import { rateLines } from "../actions/rates.js";
 import { settingsOf } from "../lib/addresses.js";
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -59,6 +60,7 @@ const details = (instance) =>
     "After next start": instance.pending_resize && size({ ...instance, ...instance.pending_resize.target }),
     Sleeps: instance.sleep_after_idle_seconds > 0 && `when idle for ${duration(instance.sleep_after_idle_seconds)}`,
     "Shutdown timeout": !instance.external && TIME.show(instance.shutdown_seconds),
+    "Rate limits": rateLines(instance),
     Restarts: instance.restart === "on-failure" && "after a crash or a kernel panic",
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     ...(instance.hardware && heldHardware(instance.hardware)),

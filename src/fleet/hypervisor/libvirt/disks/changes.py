@@ -20,6 +20,7 @@ from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.host import has_room_for_native_io
+from fleet.hypervisor.libvirt.rate_limits import confirm_disks
 from fleet.hypervisor.libvirt.xml.disk_ports import has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
     DefinedDisk,
@@ -32,6 +33,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.elements import metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus, carrier_xml
+from fleet.hypervisor.libvirt.xml.rate_limits import limit_disk, limits_in
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable, tune_disk, uses_io_thread
 from fleet.model.disks import Disk
 from fleet.model.driver_errors import file_errors, refused
@@ -82,7 +84,9 @@ def attach(lib: Any, domain: Any, storage: GuestStorage) -> tuple[str, ...]:
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
             if is_tunable(live):
                 tune_disk(element, io_thread=uses_io_thread(live), native_io=has_room_for_native_io())
+            limit_disk(element, limits_in(metadata_of(live)))  # all disks of a group must agree
             domain.attachDeviceFlags(ET.tostring(element, encoding="unicode"), lib.VIR_DOMAIN_AFFECT_LIVE)
+    confirm_disks(lib, domain)
     return tuple(defined.name for defined in detached_disks(lib, domain, domain.XMLDesc(0)))
 
 

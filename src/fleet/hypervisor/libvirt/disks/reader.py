@@ -75,7 +75,7 @@ def start_reader(lib: Any, guest: Any, disks: Iterable[DefinedDisk], name: str, 
     devices = ET.SubElement(reader, "devices")
     for disk in disks:
         [element] = source.findall(f"devices/disk/target[@dev='{disk.target}']/..")
-        element[:] = [part for part in element if part.tag != "address"]
+        element[:] = [part for part in element if part.tag not in {"address", "iotune"}]
         set_direct_io(element, is_direct=disk.volume.direct_io)
         devices.append(element)
     flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY

@@ -13,6 +13,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
+from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json, with_root
 from fleet.storage.volume import Volume
 
@@ -161,6 +162,7 @@ def put_disk(domain: ET.Element, disk: Disk, volume: Volume) -> None:
         defined = DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=free)
         [devices] = domain.findall("devices")
         devices.append(disk_element(defined))
+        put_limits(domain)
 
 
 def drop_disk(domain: ET.Element, name: str) -> None:

@@ -25,6 +25,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
+from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
@@ -141,6 +142,7 @@ def domain_xml(
         add(add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
     put_address_bits(domain, host)
+    put_limits(domain)
     add_ports(devices, kind.get("machine", ""))
     return ET.tostring(domain, encoding="unicode")
 
@@ -341,6 +343,8 @@ def moved_definition(
         if name not in there:
             raise refused(f"the other node has no network {network.name}")
         kind, source = there[name]
+        if kind == NetworkKind.USER and limits_in(metadata_of(domain)).network_rate_mb:
+            raise refused(f"{name} is a `user` network on the other node, where the guest's rate cannot be limited")
         if kind == NetworkKind.USER and interface.find("driver[@queues]") is not None:
             raise refused(f"{name} is a `user` network on the other node, with only one queue; stop the guest first")
         _attach(interface, NetworkKind(kind), source)

@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of
+from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 
 QUEUES_MAX: Final = 8  # each has a thread in the host's kernel, and buffers in the guest
 _ON_IO_THREAD: Final = "devices/disk/driver[@iothread]"
@@ -26,6 +27,7 @@ def tuned_xml(stored_xml: str, host: Host, *, native_io: bool) -> str | None:
     for disk in domain.iterfind("devices/disk/target[@bus='virtio']/.."):
         if disk.find("readonly") is None:
             tune_disk(disk, io_thread=host.has_safe_io_thread, native_io=native_io)
+    put_limits(domain)  # an operator may have added a device
     [vcpu] = domain.findall("vcpu")
     queues = min(QUEUES_MAX, int(vcpu.get("current") or vcpu.text or 1))
     if queues > 1 and host.qemu_user is not None:  # an unprivileged libvirtd opens only one queue of a tap

@@ -175,6 +175,21 @@ options:
     description: The size of its huge pages, or V(0) for none. A change is a resize, for which it must be stopped.
     type: int
     choices: [0, 2, 1024]
+  disk_iops:
+    description:
+      - Operations a second for all its disks together, or V(0) for no limit. Only the admin can change it.
+      - A new instance gets the ceiling of its namespace by default.
+    type: int
+  disk_rate_mb:
+    description:
+      - MiB/s for all its disks together, or V(0) for no limit. Only the admin can change it.
+      - A new instance gets the ceiling of its namespace by default.
+    type: int
+  network_rate_mb:
+    description:
+      - MiB/s for each interface and direction, or V(0) for no limit. Only the admin can change it.
+      - A new instance gets the ceiling of its namespace by default.
+    type: int
   sleep_after_idle_seconds:
     description: The idle time after which it goes to sleep. Fixed at creation.
     type: int

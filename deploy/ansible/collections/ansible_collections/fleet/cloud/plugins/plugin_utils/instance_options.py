@@ -18,6 +18,7 @@ from fleet.model.body_problems import problems_of
 from fleet.model.custom_resources import without_zeros
 from fleet.model.guest import user_data_digest
 from fleet.model.input_errors import refusal_of
+from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import InstanceRequest
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
@@ -30,6 +31,7 @@ SETTINGS: Final = (
     "shutdown_seconds",
     "snapshot_every_seconds",
     "snapshot_keep",
+    *LIMIT_FIELDS,
 )
 """These change in place, and an update takes their whole value."""
 ONLY_AT_CREATION: Final = ("snapshot", "strategy", "wait_for_capacity_seconds")
