@@ -21,9 +21,9 @@ from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
-from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.guest_cache import GuestCache
+from fleet.services.base.namespace_limits import NamespaceLimits
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 from fleet.services.base.wake import Wake
@@ -64,7 +64,7 @@ def with_parts(
         guest_cache=GuestCache(database, views, time.monotonic),
         advice_guest_cache=GuestCache(database, views, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
-        error_limit=ErrorLimit(database, time.monotonic),
+        namespace_limits=NamespaceLimits(database, time.monotonic),
         wake=wake,
         fault=fault,
         seed=lambda: draws.randrange(SEED_MAX + 1),

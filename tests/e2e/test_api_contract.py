@@ -62,6 +62,7 @@ def test_scenario_responses_match_documented_schemas(
     step("GET", "/auth/namespaces")
     step("GET", "/auth/namespaces/{namespace}", namespace=ns)
     step("GET", "/auth/namespaces/{namespace}/events", namespace=ns)
+    step("GET", "/auth/namespaces/{namespace}/ceilings", namespace=ns)
     shape = {"name": "web", "namespace": ns, "cpus": 1, "memory_mb": 64, "disk_gb": 1, "tags": ["a", "b"]}
     made = step("POST", "/instances", shape, status=201)
     found = step("GET", "/instances/{uuid}", uuid=made["uuid"])

@@ -19,9 +19,9 @@ from fleet.model.errors import WorkerSilent
 from fleet.queue.jobs import NOTICE, WakeUp
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
-from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.guest_cache import GuestCache
+from fleet.services.base.namespace_limits import NamespaceLimits
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 from fleet.services.operations.wait_queue import WaitQueue
@@ -80,7 +80,7 @@ class World:
             guest_cache=GuestCache(self.db, views, self.clock),
             advice_guest_cache=GuestCache(self.db, views, self.clock),
             failing=FailingNodes(self.db, self.clock),
-            error_limit=ErrorLimit(self.db, self.clock),
+            namespace_limits=NamespaceLimits(self.db, self.clock),
             wake=lambda wake_up: self.put_missing([wake_up]),
             fault=lambda _point: None,
             seed=partial(self._random.getrandbits, 63),

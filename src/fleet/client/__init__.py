@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from fleet.client.instances import Accepted, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
         Block,
+        Ceilings,
         Claim,
         ConsoleText,
         DataDisk,
@@ -83,6 +84,7 @@ __all__ = [
     "AmbiguousName",
     "ApiError",
     "Block",
+    "Ceilings",
     "Claim",
     "ClaimExceeded",
     "Client",

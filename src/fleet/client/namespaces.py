@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import TypedDict, Unpack
 
 from fleet.client.events import EventSearch, events_of
-from fleet.client.records import Claim, Event, Key, Namespace, NewKey
+from fleet.client.records import Ceilings, Claim, Event, Key, Namespace, NewKey
 from fleet.client.routes import segment, without_none
 from fleet.client.session import Session
 
@@ -39,6 +39,21 @@ class Namespaces:
     def delete(self, name: str) -> None:
         """Delete a namespace that has no instances, with its keys."""
         self._session.request("DELETE", _path(name))
+
+    def ceilings(self, name: str) -> Ceilings:
+        return Ceilings.of(self._session.get(f"{_path(name)}/ceilings"))
+
+    def set_ceilings(
+        self,
+        name: str,
+        *,
+        disk_iops: int | None = None,
+        disk_rate_mb: int | None = None,
+        network_rate_mb: int | None = None,
+    ) -> Ceilings:
+        """Set the rate limits of its new guests. None keeps a ceiling, and 0 removes it."""
+        changes = without_none(disk_iops=disk_iops, disk_rate_mb=disk_rate_mb, network_rate_mb=network_rate_mb)
+        return Ceilings.of(self._session.request("PATCH", f"{_path(name)}/ceilings", changes))
 
     def events(self, name: str, **search: Unpack[EventSearch]) -> Iterator[Event]:
         return events_of(self._session, _path(name), search)

@@ -176,6 +176,7 @@ class LoadHistory(Record):
 class Top(Record):
     busiest: list[dict[str, Any]]
     most_starved: list[dict[str, Any]]
+    at_limit: list[dict[str, Any]] = field(default_factory=list)
     total: int
 
 
@@ -396,6 +397,14 @@ class Namespace(Record):
     used_resources: dict[str, int]
     claim_enforcement: str | None
     claim_expires_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Ceilings(Record):
+    disk_iops: int
+    disk_rate_mb: int
+    network_rate_mb: int
+    warnings: list[str]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -20,6 +20,7 @@ from fleet.model.load import CPU_DIGITS, GUEST_FRACTIONS, NODE_FRACTIONS, GuestL
 
 FOLDER: Final = "load-history"  # in BLOBS_PATH; records with other figures need another name
 NODE_FILE: Final = "node-use"  # the others are named by uuid
+GUEST_FIGURES: Final = GuestLoad._fields.index("reached_bits")  # a mean of bits would say nothing
 MINUTE: Final = 60
 TEN_MINUTES: Final = 600
 HOUR: Final = 3600
@@ -48,11 +49,11 @@ class LoadHistory:
         for minute in range(round(since / MINUTE), round(now / MINUTE)):
             _write(self._folder / NODE_FILE, minute * MINUTE, NodeUse.of(sample.metrics))
             for uuid, load in sample.guest_loads.items():
-                _write(self._folder / uuid, minute * MINUTE, load)
+                _write(self._folder / uuid, minute * MINUTE, load[:GUEST_FIGURES])
 
     def of_guest(self, uuid: str) -> dict[str, list[Figures]]:
         """Each point is the start of its period, followed by a `GuestLoad`. Periods without a record are left out."""
-        return self._read(uuid, len(GuestLoad._fields), GUEST_FRACTIONS)
+        return self._read(uuid, GUEST_FIGURES, GUEST_FRACTIONS)
 
     def of_node(self) -> dict[str, list[Figures]]:
         """Like `of_guest`, with a `NodeUse`."""

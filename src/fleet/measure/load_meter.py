@@ -9,11 +9,14 @@ from fleet.measure.hardware.load import busy_part
 from fleet.measure.host_counters import HostCounters, read_host_counters
 from fleet.measure.sample import NodeSample
 from fleet.model.domain import Domain, DomainState
-from fleet.model.load import CPU_DIGITS, GuestCounters, GuestLoad, NodeLoad
+from fleet.model.load import CPU_DIGITS, LIMIT_BITS, GuestCounters, GuestLoad, NodeLoad
+from fleet.model.rate_limits import RateLimits
+from fleet.model.units import MIB
 
 WINDOW_SECONDS: Final = 55.0  # a little less than the time between two periodic samples
 WINDOW_SECONDS_MIN: Final = 10.0
 WINDOW_SECONDS_MAX: Final = 180.0
+REACHED_FRACTION: Final = 0.8  # TCP stays below a limit that drops its packets
 
 
 class _Reading(NamedTuple):
@@ -92,7 +95,24 @@ def _guest_load(domain: Domain, earlier: Sequence[_Reading], now: _Reading) -> G
         disk_write_bytes_per_second=_rate(before.written_bytes, after.written_bytes, seconds),
         network_in_bytes_per_second=_rate(before.received_bytes, after.received_bytes, seconds),
         network_out_bytes_per_second=_rate(before.sent_bytes, after.sent_bytes, seconds),
+        reached_bits=_reached_bits(RateLimits.of(domain.request), before, after, seconds),
     )
+
+
+def _reached_bits(limits: RateLimits, before: GuestCounters, after: GuestCounters, seconds: float) -> int | None:
+    if not any(limits):
+        return None
+    read = _increases(before.read_bytes, after.read_bytes).values()
+    written = _increases(before.written_bytes, after.written_bytes).values()
+    received = _increases(before.received_bytes, after.received_bytes).values()
+    sent = _increases(before.sent_bytes, after.sent_bytes).values()
+    used = {
+        "disk_iops": sum(_increases(before.disk_operations, after.disk_operations).values()),
+        "disk_rate_mb": (sum(read) + sum(written)) / MIB,
+        "network_rate_mb": max([*received, *sent], default=0) / MIB,
+    }
+    allowed = {name: limit * seconds for name, limit in limits._asdict().items() if limit}
+    return sum(LIMIT_BITS[name] for name in allowed if used[name] >= REACHED_FRACTION * allowed[name])
 
 
 def _increases(before: Mapping[str, float], after: Mapping[str, float]) -> dict[str, float]:

@@ -13,6 +13,7 @@ CPU_DIGITS: Final = 3
 # So many of the first figures of a `GuestLoad` and of a `NodeUse` are fractions. The others are whole numbers.
 GUEST_FRACTIONS: Final = 2
 NODE_FRACTIONS: Final = 7
+LIMIT_BITS: Final = {"disk_iops": 1, "disk_rate_mb": 2, "network_rate_mb": 4}
 
 
 class GuestCounters(NamedTuple):
@@ -25,6 +26,7 @@ class GuestCounters(NamedTuple):
     written_bytes: Mapping[str, int]
     received_bytes: Mapping[str, int]
     sent_bytes: Mapping[str, int]
+    disk_operations: Mapping[str, int] = {}
 
 
 class GuestLoad(NamedTuple):
@@ -37,6 +39,11 @@ class GuestLoad(NamedTuple):
     disk_write_bytes_per_second: int | None = None
     network_in_bytes_per_second: int | None = None
     network_out_bytes_per_second: int | None = None
+    reached_bits: int | None = None  # of `LIMIT_BITS`: the rate limits that it runs at
+
+    @property
+    def limits_reached(self) -> list[str]:
+        return [name for name, bit in LIMIT_BITS.items() if bit & (self.reached_bits or 0)]
 
 
 class NodeLoad(NamedTuple):

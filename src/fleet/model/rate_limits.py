@@ -56,7 +56,10 @@ def unlimitable(wanted: Sequence[str], offered: Sequence[str], user_networks: Co
 
 
 def user_network_problem(name: str) -> str:
-    return f"{name} is a `user` network, whose rate cannot be limited; use a bridge or a libvirt network"
+    return (
+        f"{name} is a `user` network, whose rate cannot be limited; use a bridge or a libvirt network, "
+        "or no network rate (a new guest also gets one from `fleet namespace ceilings`)"
+    )
 
 
 def require_enforceable(request: Mapping[str, Any], worker: Mapping[str, Any] | None) -> None:

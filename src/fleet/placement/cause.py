@@ -240,4 +240,4 @@ def network_rate_problem(query: PlacementQuery, frame: FleetColumns) -> str | No
     found = [unlimitable(request.networks, offer.networks, offer.user_networks) for offer in offers]
     if not found or not all(found):
         return None
-    return f"{user_network_problem(min(found)[0])}, or no network rate (the namespace's ceiling may have set it)"
+    return user_network_problem(min(found)[0])

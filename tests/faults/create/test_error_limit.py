@@ -5,7 +5,7 @@ import pytest
 from fleet.ledger.records import namespaces
 from fleet.model.errors import RateLimited
 from fleet.model.request import InstanceRequest
-from fleet.services.base import error_limit
+from fleet.services.base import namespace_limits
 from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.delete import delete_instance
@@ -17,8 +17,8 @@ SMALL = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64})
 @pytest.fixture
 def failed(rig, monkeypatch):
     """The instances with which `system` has reached the limit."""
-    monkeypatch.setattr(error_limit, "ERRORS_MAX", 3)
-    monkeypatch.setattr(error_limit, "CACHE_SECONDS", 0)
+    monkeypatch.setattr(namespace_limits, "ERRORS_MAX", 3)
+    monkeypatch.setattr(namespace_limits, "CACHE_SECONDS", 0)
     namespaces.ensure(rig.db, "other")
     created = [rig.create() for _ in range(3)]
     return [cancel_operation(rig.context, create.operation_id).instance_uuid for create in created]

@@ -224,6 +224,14 @@ def test_source_of_a_fork_resumes_while_ceph_hangs(drivers, ceph, monkeypatch):
     assert (volumes_of(here, TWIN).copy_tags(), snapshots_of_root(ceph, here)) == ([], "")
 
 
+def test_rate_limit_covers_the_images(drivers):
+    here, _ = drivers
+    here.create(replace(GUEST, request={"disk_iops": 20}))
+    here.add_disk(UUID, DATA)
+
+    assert [domain_of(here).blockIoTune(target)["total_iops_sec"] for target in ("vda", "vdc")] == [20, 20]
+
+
 def test_migrated_guest_runs_only_on_the_word_of_its_source(drivers):
     def send(source, destination):
         destination.receive(GUEST, shared_pools=SHARED)

@@ -89,6 +89,17 @@ def test_top_shows_fresh_figures_of_own_guests_from_their_own_node(db):
         assert client.get("/top").json()["total"] == 0
 
 
+def test_top_marks_a_guest_at_its_limit_that_uses_little_cpu(db):
+    with client_for(two_nodes(db)) as client:
+        busy, noisy = (create(client, name, placement={"node": "n1"})["uuid"] for name in ("busy", "noisy"))
+        db.unit(Sql("UPDATE instances SET state = 'running'").run)
+        publish(db, "n1", {busy: [0.9], noisy: [0.1, 0, 100, 2**20, 0, 0, 0, 1]})
+
+        [row] = map(_row, client.get("/top?limit=1").json()["at_limit"])
+
+    assert (row["name"], row["disk"], row["network"], row["limit"]) == ("noisy", "1.0/0.0*", "0.0/0.0", "disk-iops")
+
+
 def test_table_marks_unknown_figures():
     row = _row(GuestLoad(cpu_use=0.5, disk_read_bytes_per_second=2**20)._asdict())
 

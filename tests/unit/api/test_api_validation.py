@@ -80,6 +80,7 @@ INSTANCE_FIELDS: Mapping[str, tuple[Any, ...]] = {
     "gpu_profile": (*TEXTS, None, "half", "1g.10gb"),
     "strategy": (*TEXTS, None, "A B"),
     "sleep_after_idle_seconds": (*INTS, None),
+    **dict.fromkeys(("disk_iops", "disk_rate_mb", "network_rate_mb"), (*INTS, None)),
     "wait_for_capacity_seconds": (*INTS, None),
     "bogus": (1, None, "a"),
 }

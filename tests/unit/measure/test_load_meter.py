@@ -27,12 +27,12 @@ def counters(cpu_seconds=0, run=1, **read_bytes):
     return {UUID: GuestCounters(run, {"process": cpu_seconds * 10**9}, {}, read_bytes, {}, {}, {})}
 
 
-def last_sample(readings):
+def last_sample(readings, domain=WEB):
     meter = LoadMeter(
         Mock(side_effect=readings.values()), lambda: HostCounters({}, {}, 3), Mock(side_effect=list(readings))
     )
     for _ in readings:
-        sample = NodeSample(0, {}, domains=[WEB])
+        sample = NodeSample(0, {}, domains=[domain])
         meter.add_to(sample)
     return sample
 
@@ -54,6 +54,24 @@ def test_rate_is_a_mean_over_about_a_minute_or_unknown(readings, cpu_use):
 
     assert sample.guest_loads == {UUID: GuestLoad(cpu_use=cpu_use)}
     assert NodeLoad.of(sample.metrics) == NodeLoad(guests_cpu_use=cpu_use, oom_kills=3)
+
+
+@pytest.mark.parametrize(
+    ("used", "reached"),
+    [
+        ({"disk_operations": {"a": 5900}}, ["disk_iops"]),
+        ({"read_bytes": {"a": 30 * 2**20}, "written_bytes": {"a": 30 * 2**20}}, ["disk_rate_mb"]),
+        ({"sent_bytes": {"a": 55 * 2**20}}, ["network_rate_mb"]),
+        ({"sent_bytes": {"a": 30 * 2**20, "b": 30 * 2**20}, "received_bytes": {"a": 30 * 2**20}}, []),
+    ],
+)
+def test_disks_reach_a_limit_together_and_each_interface_alone(used, reached):
+    limited = replace(WEB, request={"disk_iops": 100, "disk_rate_mb": 1, "network_rate_mb": 1})
+    idle = GuestCounters(1, *[{"a": 0, "b": 0}] * 7)
+
+    sample = last_sample({0: {UUID: idle}, 60: {UUID: idle._replace(**used)}}, limited)
+
+    assert sample.guest_loads[UUID].limits_reached == reached
 
 
 def test_plugged_disks_do_not_distort_the_rate():

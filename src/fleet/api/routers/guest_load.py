@@ -51,11 +51,13 @@ class TopGuestAnswer(GuestFigures):
     namespace: str
     node: str | None = Field(description="null if the cluster hides its nodes from the caller")
     cpus: int
+    limits_reached: list[str] = Field(description="the fields of the rate limits of which it uses 80 % or more")
 
 
 class TopAnswer(ResponseModel):
     busiest: list[TopGuestAnswer] = Field(description="by CPU use")
     most_starved: list[TopGuestAnswer] = Field(description="by the wait of each vCPU; only those with 0.01 or more")
+    at_limit: list[TopGuestAnswer] = Field(description="those with `limits_reached`, by namespace and name")
     total: int = Field(description="the running guests that have fresh figures")
 
 
@@ -83,7 +85,7 @@ async def top(
     node: Name | None = None,
     limit: Annotated[int, Query(ge=1, le=TOP_MAX, description="the length of each list")] = 10,
 ) -> Response:
-    """Show the busiest and the most starved guests. A tenant sees its own."""
+    """Show the busiest and the most starved guests, and those at a rate limit. A tenant sees its own."""
 
     def work() -> Response:
         db = ctx.database
@@ -96,11 +98,13 @@ async def top(
         found = guest_load.top(loads.of_guests(db, max_age_seconds, node=node, namespace=caller.scope), limit)
 
         def shown(guest: loads.LoadedGuest) -> TopGuestAnswer:
-            return TopGuestAnswer.of(guest, node=guest.node if names_nodes else None, **guest.load._asdict())
+            figures = guest.load._asdict() | {"limits_reached": guest.load.limits_reached}
+            return TopGuestAnswer.of(guest, node=guest.node if names_nodes else None, **figures)
 
         answer = TopAnswer(
             busiest=list(map(shown, found.busiest)),
             most_starved=list(map(shown, found.most_starved)),
+            at_limit=list(map(shown, found.at_limit)),
             total=found.total,
         )
         return json_response(answer.model_dump())

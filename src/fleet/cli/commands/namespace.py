@@ -8,6 +8,8 @@ from typer import Argument, Option
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.output import warn
+from fleet.cli.rate_options import RateOptions
 from fleet.cli.resource_option import resource_limits_of
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
@@ -65,6 +67,19 @@ def show(cli: CliContext, name: Namespace) -> None:
         rows.append({"dimension": dimension, "limit": limit, "used": used, "left": max(0, limit - used)})
     cli.output.text()
     cli.output.listing(rows, ("dimension", "limit", "used", "left"))
+
+
+@app.command()
+def ceilings(cli: CliContext, name: Namespace, options: RateOptions) -> None:
+    """Show or change (admin) the rate limits that its new guests get. Existing guests keep theirs."""
+    path = f"{namespace_path(name)}/ceilings"
+    changes = options.rate_fields()
+    answer = cli.api.request("PATCH", path, changes) if changes else cli.api.get(path)
+    for warning in answer["warnings"]:
+        warn(warning)
+    if cli.output.is_human:
+        answer = {field: ceiling or "none" for field, ceiling in answer.items() if field != "warnings"}
+    cli.output.record(answer)
 
 
 @app.command()

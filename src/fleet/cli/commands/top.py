@@ -23,13 +23,13 @@ def top(
     node: Annotated[str | None, Option(help="Only the guests of this node", autocompletion=completion.nodes)] = None,
     limit: Annotated[int, Option(min=1, help="The length of each list")] = 10,
 ) -> None:
-    """Show the busiest and the most starved guests."""
+    """Show the busiest and the most starved guests, and those at a rate limit."""
     output = cli.output
     found = cli.api.get("/top", node=node, limit=limit)
     if output.is_json:
         output.json(found)
     elif not output.is_human:
-        rows = [{"list": key, **guest} for key in TITLES for guest in found[key]]
+        rows = [{"list": key, **guest} for key in (*TITLES, "at_limit") for guest in found.get(key, ())]
         output.listing(rows, ("list", *IDENTITY, *FIGURES, *RATES["disk"], *RATES["network"]))
     elif not found["total"]:
         output.text("no running guest has figures; the first come within two minutes of its start")
@@ -38,13 +38,21 @@ def top(
             output.text(title, style="bold")
             output.listing(list(map(_row, found[key])), (*IDENTITY, *FIGURES, *RATES), title="guest is known to wait")
             output.text()
+        if found.get("at_limit"):  # compat(0.3.0): its API has none
+            output.text("At a rate limit (*)", style="bold")
+            output.listing(list(map(_row, found["at_limit"])), ("name", "namespace", "node", *RATES, "limit"))
+            output.text()
         output.text(LEGEND, style="dim")
 
 
 def _row(guest: Mapping[str, Any]) -> dict[str, Any]:
     row = dict(guest)
+    reached = guest.get("limits_reached", ())
+    row["limit"] = ", ".join(limit.removesuffix("_mb").replace("_", "-") for limit in reached)
     for name, digits in zip(FIGURES, (2, 2, 0), strict=True):
         row[name] = "?" if guest[name] is None else f"{guest[name]:.{digits}f}"
     for name, rates in RATES.items():
         row[name] = "/".join("?" if guest[rate] is None else f"{guest[rate] / 1024**2:.1f}" for rate in rates)
+        if any(limit.startswith(name) for limit in reached):
+            row[name] += "*"
     return row

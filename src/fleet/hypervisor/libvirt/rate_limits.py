@@ -28,7 +28,8 @@ def change_limits(domain: Any, xml: str, flags: int, limits: RateLimits, *, had_
     if not limits.network_rate_mb and not had_network_rate:
         return
     averages = {f"{direction}.average": network_average(limits) for direction in DIRECTIONS}
-    for mac in definition.iterfind("devices/interface/mac"):
+    # The API does not know the interfaces of an adopted guest. One that takes no rate must not hold up its record.
+    for mac in definition.iterfind("devices/interface[@type!='user'][@type!='hostdev'][@type!='vhostuser']/mac"):
         if not averages.items() <= domain.interfaceParameters(mac.attrib["address"], flags).items():
             domain.setInterfaceParameters(mac.attrib["address"], averages, flags)
 

@@ -91,6 +91,15 @@ FEATURES: Final = (
         remedy="update the instance with --disk-iops 0 --disk-rate 0 --network-rate 0",
     ),
     _Feature(
+        since="r0027",
+        name="ceilings on rates",
+        users=Sql("""
+            SELECT name AS namespace, '' AS name, '' AS uuid FROM namespaces
+            WHERE deleted_at IS NULL AND ceilings IS NOT NULL ORDER BY 1 LIMIT :limit
+        """),
+        remedy="run `fleet namespace ceilings` with --disk-iops 0 --disk-rate 0 --network-rate 0",
+    ),
+    _Feature(
         since="r0026",
         name="the fast pace of recovery",
         users=Sql("""

@@ -242,6 +242,7 @@ table(
     column("name", Name, primary_key=True),
     column("created_at", Moment),
     column("deleted_at", Moment, null=True),
+    column("ceilings", JSON, null=True, since=27),
 )
 
 table(

@@ -57,7 +57,6 @@ LIST = WideSelect(
 )
 NAMES = Sql("SELECT name FROM instances WHERE uuid IN :uuids ORDER BY created_at DESC, uuid DESC")
 NAMES_BY_UUID = Sql("SELECT uuid, name FROM instances WHERE uuid IN :uuids")
-IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state = 'error'")
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
@@ -360,10 +359,6 @@ def names(db: Database, namespace: str | None, limit: int) -> list[str]:
 def names_by_uuid(db: Database, uuids: Collection[str]) -> dict[str, str]:
     """Deleted instances are included, until retention removes them."""
     return {row["uuid"]: row["name"] for row in NAMES_BY_UUID.all(db, uuids=uuids)} if uuids else {}
-
-
-def count_in_error(db: Database, namespace: str) -> int:
-    return int(IN_ERROR.scalar(db, namespace=namespace))
 
 
 def guests(db: Database, node: str) -> list[Guest]:

@@ -11,9 +11,9 @@ from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.cpu_budget import CpuBudget
-from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.guest_cache import GuestCache
+from fleet.services.base.namespace_limits import NamespaceLimits
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 
@@ -32,7 +32,7 @@ class Context:
     guest_cache: GuestCache
     advice_guest_cache: GuestCache  # has a lock of its own, so that no admission waits for a question
     failing: FailingNodes
-    error_limit: ErrorLimit
+    namespace_limits: NamespaceLimits
     wake: Callable[[WakeUp], None]  # never blocks and never raises
     flush_wake_ups: Callable[[float], bool] = lambda _seconds: True
     fault: Callable[[str], None]  # a named fault point; only tests enable these

@@ -12,6 +12,7 @@ from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches
 from fleet.model import closed_pools, custom_resources
 from fleet.model.admission import Stage
+from fleet.model.ceilings import under_ceilings
 from fleet.model.decision import Decision
 from fleet.model.errors import Conflict, NeedsStop
 from fleet.model.guest_warnings import guest_warnings
@@ -275,6 +276,7 @@ class Capacity:
 
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
+    shape = under_ceilings(shape, ctx.namespace_limits.ceilings(namespace))
     shape = with_pools(shape, config.new_disks_pool)
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
     scenario = scenario_now(ctx, request)

@@ -16,6 +16,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import disk_identity
 from fleet.model.admission import Admitted
+from fleet.model.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
@@ -23,6 +24,7 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import OperationView, WorkResult, deadline_behind
+from fleet.model.rate_limits import RateLimits, require_enforceable
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason, fields_with
 from fleet.model.request_traits import Fork
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
@@ -119,6 +121,7 @@ def fork(
         reserved = request.model_copy(
             update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(source.data_disks)}
         )
+        reserved = _with_limits(ctx, source, reserved)
         new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
 
         def make_plan(on: Candidate) -> Plan:
@@ -151,6 +154,15 @@ def fork(
         return place_new(ctx, new, make_plan)
 
     return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
+
+
+def _with_limits(ctx: Context, source: InstanceView, request: InstanceRequest) -> InstanceRequest:
+    """A fork is a new guest, so it gets the ceilings. It passes no stage, so its node is checked here."""
+    limited = request.model_copy(update=lowered_limits(request, ctx.namespace_limits.ceilings(source.namespace)))
+    if any(RateLimits.of(vars(limited))):
+        node = node_registry.get(ctx.database, source.node or "")
+        require_enforceable(vars(limited), None if node is None else node.worker)
+    return limited
 
 
 def _size_of_copy(db: Database, source: InstanceView) -> Size:

@@ -14,6 +14,7 @@ from fleet.ledger.records.instances import NewInstance
 from fleet.ledger.records.operations import NewOperation
 from fleet.model import closed_pools
 from fleet.model.affinity import DEPRECATED_EVENT
+from fleet.model.ceilings import under_ceilings
 from fleet.model.descent import new_disk
 from fleet.model.errors import NoSuch
 from fleet.model.image import Image
@@ -149,7 +150,8 @@ def prepare(
     **further: Any,
 ) -> Creation:
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
-    ctx.error_limit.check(namespace)
+    ctx.namespace_limits.require_few_errors(namespace)
+    request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
@@ -212,6 +214,7 @@ def image_of(ctx: Context, name: str) -> Image | None:
 
 def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[InstanceRequest, Image | None]:
     """Return the request as it is stored, and the image that it names or that its snapshot came from."""
+    request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
     if request.snapshot:
         sized, image = catalogue.completed_request(ctx.database, namespace, request)
     else:

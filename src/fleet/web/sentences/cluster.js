@@ -30,6 +30,7 @@ export const CLUSTER = {
   "image removed": ({ image }) => `The image${named(image)} was removed`,
 
   "namespace created": () => "The namespace was created",
+  "namespace ceilings changed": () => "The ceilings for its new guests were changed",
   "namespace deleted": () => "The namespace was deleted",
   "key created": keyCreated,
   "key rotated": ({ key, grace_seconds: seconds }) =>

@@ -17,6 +17,7 @@ import { live } from "../lib/live.js";
 import { eventList } from "../ui/events.js";
 import { pagedList } from "../ui/list.js";
 import { badge, countTile, link, meter, namespaceLink, pageHeader, section, table, tile, when } from "../ui/widgets.js";
+import { ceilingsSection } from "./ceilings.js";
 import { claimTable, quotasOf, useColumns } from "./claims.js";
 
 const adminBadge = ({ name }) => isAdminNamespace(name) && badge("admin");
@@ -92,6 +93,7 @@ export function namespaceView(name) {
           draw: (claims) => claimTable(claims, { withNamespace: false }),
           none: ["It has reserved no capacity. See ", el("code", "fleet claim create --help"), "."],
         }),
+      await ceilingsSection(name),
       section("Events", eventList(path)),
     ];
   }

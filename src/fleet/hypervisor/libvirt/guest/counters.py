@@ -60,6 +60,8 @@ def _with_disks(link: LibvirtConnection, counters: GuestCounters, domain: Any) -
     is_busy = domain.controlInfo()[0] != link.libvirt.VIR_DOMAIN_CONTROL_OK
     if is_busy or domain.ID() != counters.run:
         return counters
-    _, read_bytes, _, written_bytes, _ = domain.blockStats(ALL_DISKS)
+    reads, read_bytes, writes, written_bytes, _ = domain.blockStats(ALL_DISKS)
     disks = " ".join(link.definition(domain).disk_sources)  # sums over different disks cannot be compared
-    return counters._replace(read_bytes={disks: read_bytes}, written_bytes={disks: written_bytes})
+    return counters._replace(
+        read_bytes={disks: read_bytes}, written_bytes={disks: written_bytes}, disk_operations={disks: reads + writes}
+    )

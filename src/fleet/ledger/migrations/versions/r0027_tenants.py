@@ -10,6 +10,7 @@ down_revision = "r0026"
 
 
 def upgrade() -> None:
+    op.add_column("namespaces", Column("ceilings", JSON, nullable=True))
     op.create_table(
         "namespace_quotas",
         Column("namespace", String(63), primary_key=True),
@@ -28,3 +29,4 @@ def upgrade() -> None:
 def downgrade() -> None:
     op.drop_column("charges", "spare_disk_gb")
     op.drop_table("namespace_quotas")
+    op.drop_column("namespaces", "ceilings")

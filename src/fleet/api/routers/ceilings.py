@@ -1,0 +1,60 @@
+"""The ceilings of a namespace."""
+
+from typing import Final
+
+from anyio import sleep
+from anyio.to_thread import run_sync
+from pydantic import Field
+
+from fleet.api.dependencies import AdminDep, CallerDep, ContextDep
+from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
+from fleet.api.routing import make_router
+from fleet.api.schemas import ResponseModel
+from fleet.ledger.records import ceilings
+from fleet.model.body_problems import StrictModel
+from fleet.model.rate_limits import DiskIops, DiskRate, NetworkRate
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.access.ceilings import ceiling_warnings
+from fleet.services.base.namespace_limits import CACHE_SECONDS
+
+router = make_router("namespaces", "/auth/namespaces")
+SETTLE_SECONDS: Final = CACHE_SECONDS + 0.1  # until no process has the old ceilings, as with a key (docs/adr/0015)
+
+
+class CeilingsBody(StrictModel):
+    """A field that is left out keeps its value."""
+
+    disk_iops: DiskIops = 0
+    disk_rate_mb: DiskRate = 0
+    network_rate_mb: NetworkRate = 0
+
+
+class CeilingsAnswer(ResponseModel):
+    disk_iops: DiskIops
+    disk_rate_mb: DiskRate
+    network_rate_mb: NetworkRate
+    warnings: list[str] = Field(description="Only after a change")
+
+
+@router.get("/{namespace}/ceilings", operation_id="ceilings_show", responses=errors(404))
+@reads_only
+def show_ceilings(ctx: ContextDep, caller: CallerDep, namespace: Name) -> CeilingsAnswer:
+    """Show the rate limits that a namespace's new guests get, unless they ask for less. A tenant can read its own."""
+    namespaces.get(ctx.database, caller, namespace)
+    return CeilingsAnswer.of(ceilings.get(ctx.database, namespace), warnings=[])
+
+
+@router.patch("/{namespace}/ceilings", operation_id="ceilings_update", responses=errors(404))
+async def update_ceilings(ctx: ContextDep, caller: AdminDep, namespace: Name, body: CeilingsBody) -> CeilingsAnswer:
+    """Change the ceilings for all creates after the response. Existing instances keep their limits. Admin only."""
+
+    def change() -> CeilingsAnswer:
+        namespaces.get(ctx.database, caller, namespace)
+        changed = ceilings.change(ctx.database, namespace, body.model_dump(exclude_unset=True), by=caller.by)
+        return CeilingsAnswer.of(changed, warnings=ceiling_warnings(ctx, changed))
+
+    answer = await run_sync(change)
+    await sleep(SETTLE_SECONDS)
+    return answer

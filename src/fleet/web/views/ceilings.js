@@ -1,0 +1,30 @@
+// The ceilings of a namespace.
+
+import { changedRates, rateFields, rateLines } from "../actions/rates.js";
+import { get, may, request } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { openAction } from "../ui/dialog.js";
+import { button, section, warningsOf } from "../ui/widgets.js";
+
+const changeCeilings = (namespace, path, ceilings) => ({
+  title: `Change the ceilings of ${namespace}`,
+  confirm: "Save",
+  fields: rateFields(ceilings),
+  preview: () => el("p", "Its new guests get these limits, unless they ask for less. Existing ones keep theirs."),
+  async run(body) {
+    const answer = await request("PATCH", path, changedRates(ceilings, body));
+    return answer.warnings.length > 0 && el("div.stack", el("p", "The ceilings were changed."), warningsOf(answer));
+  },
+});
+
+export async function ceilingsSection(namespace) {
+  const path = `/auth/namespaces/${namespace}/ceilings`;
+  const ceilings = await get(path);
+  const lines = rateLines(ceilings);
+  return section(
+    "Ceilings",
+    el("div.card", lines.length ? lines : el("p", "Its new guests get no rate limits.")),
+    may("PATCH /auth/namespaces/{namespace}/ceilings") &&
+      button("Change ceilings", () => openAction(changeCeilings(namespace, path, ceilings))),
+  );
+}
