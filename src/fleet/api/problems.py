@@ -26,6 +26,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "not_supported": (400, "Not supported"),  # only under /sf, and from an API of 0.1.0-preview
     "unauthenticated": (401, "Not authenticated"),
     "forbidden": (403, "Not allowed"),
+    "quota_exceeded": (403, "The namespace's quota is exceeded"),
     "claim_exceeded": (403, "The namespace's claim is exceeded"),
     "not_found": (404, "Not found"),
     "node_not_found": (404, "No such node"),

@@ -119,6 +119,11 @@ class Growth:
     def payer_unchecked_up_to(self) -> int:
         return self.unchecked_up_to if self.held is None else 0
 
+    @property
+    def meets_quota(self) -> bool:
+        """Whether a quota may refuse it. That never holds for a mere move."""
+        return True
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddCharge(Growth):
@@ -133,12 +138,21 @@ class RedirectCharge(Growth):
 
     from_node_id: int
 
+    @property
+    def meets_quota(self) -> bool:
+        return False
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReserveCharge(Growth):
     """Reserves the destination of a move. The source keeps the primary charge until the move ends."""
 
     revision: int | None = None  # of the instance when the destination was chosen; an update since outdates the plan
+    is_resize: bool = False
+
+    @property
+    def meets_quota(self) -> bool:
+        return self.is_resize
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,6 +162,7 @@ class ResizeCharge(Growth):
     demand_per_vcpu: Decimal = Decimal(0)
     sets_resources: bool = False  # otherwise the charge keeps its holdings; it always keeps its GPUs
     chooses_anew: bool = False  # with `sets_resources`: it keeps only those cores and pages that the node still offers
+    spare_disk_gb: int | None = None  # as in `Charge`; None keeps it
 
     schedulings: ClassVar[tuple[str, ...]] = ("enabled", "cordoned")
 

@@ -30,6 +30,7 @@ CURVE_POINTS: Final = 300
 REFUSALS: Final = (  # any other error is a problem of the run
     *("out_of_capacity", "placement_busy", "no_schedulable_nodes", "no_nodes", "labels_unmatched"),
     *("pin_ineligible", "affinity_unsatisfied", "affinity_unsatisfiable", "no_gpu_nodes", "claim_exceeded"),
+    "quota_exceeded",
 )
 SUMMARY: Final = (
     "placed {placed}, refused {refused}, oversold {oversold}, lost {lost}, stuck {stuck}, ledger differences {}; "

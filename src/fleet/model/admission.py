@@ -19,9 +19,14 @@ class Stage(StrEnum):
     NODE = "node"
     GPU = "gpu"
     RESOURCES = "resources"
+    QUOTA = "quota"
     CLAIM = "claim"
     CLUSTER = "cluster"
     RESERVE = "reserve"
+
+
+NAMESPACE_STAGES = frozenset({Stage.QUOTA, Stage.CLAIM})  # more capacity does not help against these
+PAYER_STAGES = NAMESPACE_STAGES | {Stage.CLUSTER}  # another node does not help against these
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +101,7 @@ class Charge:
     sleepy: bool = False
     holdings: tuple[Holding, ...] = ()  # without GPUs
     exclusive: Amounts = NOTHING  # what a claim counts beyond `paid`
+    spare_disk_gb: int = 0  # the second copy of a disk that moves; no quota counts it
 
     @property
     def paid(self) -> Amounts:

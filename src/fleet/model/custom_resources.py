@@ -65,6 +65,12 @@ def _limited_name_problem(name: str) -> str | None:
     return None if can_have_limit(name) else declared_name_problem(name)
 
 
+def _quota_name_problem(name: str) -> str | None:
+    if storage_pools.pool_of(name) is not None:
+        return "a quota limits all pools together, with --disk (limit_disk_gb); a claim can limit a single pool"
+    return _limited_name_problem(name)
+
+
 def check_amounts(
     value: Any, path: str, most: int, name_problem: NameCheck, *, removes: bool = False
 ) -> dict[str, Any]:
@@ -110,6 +116,7 @@ DeclaredChanges = Annotated[
 LimitChanges = Annotated[
     CountChanges, _checked("limit_resources", 2 * DECLARED_MAX, _limited_name_problem, removes=True)
 ]
+QuotaChanges = Annotated[CountChanges, _checked("limit_resources", 2 * DECLARED_MAX, _quota_name_problem, removes=True)]
 
 
 def merged(before: Mapping[str, int], changes: Mapping[str, int | None], path: str, most: int) -> dict[str, int]:

@@ -11,7 +11,16 @@ from typing import NamedTuple, Self
 from fleet.model.admission import Stage
 from fleet.model.capacity import lost_overcommit_mb
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.resources import CLUSTER_DIMENSIONS, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts, DimensionFigure
+from fleet.model.quota import Quota, use_of
+from fleet.model.resources import (
+    CLUSTER_DIMENSIONS,
+    CORES,
+    HUGE_PAGES,
+    LOCKED_MEMORY,
+    Amounts,
+    DimensionFigure,
+    figures_of_added,
+)
 from fleet.model.storage_pools import resource_name
 
 
@@ -49,17 +58,6 @@ def hard_resource_limits(limits: Mapping[str, int], root_pool: str) -> dict[str,
     return completed
 
 
-def resource_figures(
-    limits: Mapping[str, int], used: Mapping[str, int], added: Mapping[str, int]
-) -> tuple[DimensionFigure, ...]:
-    """Compare the limited resources of which something is added."""
-    return tuple(
-        DimensionFigure.of(name, limit=limit, used=used.get(name, 0), requested=added[name])
-        for name, limit in limits.items()
-        if added.get(name, 0) > 0
-    )
-
-
 def overcommit_figure(
     *, limit_mb: int, used_mb: int, lost_mb: int, unclaimed_mb: int, requested_mb: int
 ) -> DimensionFigure:
@@ -94,6 +92,7 @@ class Bill:
     resources: Mapping[str, int] = field(default_factory=dict)
     grows: bool = False  # the instance has a charge already
     root_pool: str = DEFAULT_POOL
+    spare_disk_gb: int = 0  # the second copy of a disk that moves
     lost_mb: int = 0  # of the cluster's total, because it locks memory
     regained_mb: int = 0  # because it unlocks memory
     is_in_totals: bool = True  # false on an unsized node
@@ -145,6 +144,7 @@ class Payer:
     idle_of_others: Mapping[str, int]  # what the claims of other namespaces reserve and do not use
     ram_ratio: Decimal
     locked_by_other_mb: int = 0  # the most that the namespace of another hard claim has locked
+    quota: Quota | None = None
 
     @property
     def stage(self) -> Stage:
@@ -169,11 +169,14 @@ class Payer:
         headroom = Headroom(limits, (claim.used + claim.exclusive).as_dict())
         figures = headroom.figures((bill.change + bill.exclusive).floored(), grows=bill.checks_only_increases)
         resources = hard_resource_limits(claim.resource_limits, bill.root_pool) if claim.is_hard else {}
-        return figures + resource_figures(resources, claim.held, bill.resources)
+        return figures + figures_of_added(resources, claim.held, bill.resources)
+
+    def quota_figures(self, bill: Bill) -> tuple[DimensionFigure, ...]:
+        return self.quota.figures(use_of(bill.change, bill.resources, bill.spare_disk_gb)) if self.quota else ()
 
     def denials(self, bill: Bill) -> list[Denial]:
         """Return the guards that refuse, in the order in which the ledger asks them."""
-        found = [_denial(self.stage, self.figures(bill))]
+        found = [_denial(Stage.QUOTA, self.quota_figures(bill)), _denial(self.stage, self.figures(bill))]
         if self.claim:
             found.append(self._of_lost_overcommit(self.claim, bill))
         reserve = Headroom(bill.reserve, dict.fromkeys(bill.reserve, 0))
@@ -233,6 +236,10 @@ class Payer:
         return self._with_claim(
             replace(claim, limit=replace(claim.limit, **sizes), resource_limits={**claim.resource_limits, **resources})
         )
+
+    def with_quota(self, limits: Mapping[str, int]) -> Self:
+        assert self.quota is not None
+        return replace(self, quota=replace(self.quota, limits={**self.quota.limits, **limits}))
 
     def with_less_use(self, amounts: Mapping[str, int]) -> Self:
         """Take away instances of the claim's namespace."""

@@ -135,3 +135,14 @@ class DimensionFigure:
     def as_dict(self) -> dict[str, object]:
         values = {name: getattr(self, name) for name in self.__slots__}
         return {name: value for name, value in values.items() if value is not None or name == "limit"}
+
+
+def figures_of_added(
+    limits: Mapping[str, int], used: Mapping[str, int], added: Mapping[str, int]
+) -> tuple[DimensionFigure, ...]:
+    """Compare the limited resources of which something is added."""
+    return tuple(
+        DimensionFigure.of(name, limit=limit, used=used.get(name, 0), requested=added[name])
+        for name, limit in limits.items()
+        if added.get(name, 0) > 0
+    )

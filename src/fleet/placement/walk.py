@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.admission import AdmissionOutcome, Busy, Refused, RuleBroken, Stage
+from fleet.model.admission import PAYER_STAGES, AdmissionOutcome, Busy, Refused, RuleBroken, Stage
 from fleet.placement.columns import Indexes
 
 ROUNDS_MAX: Final = 3
@@ -85,7 +85,7 @@ class Walk:
             self.broken.add(index)
         elif not isinstance(outcome, Refused):
             self._ended = True
-        elif outcome.failing_stage in {Stage.CLAIM, Stage.CLUSTER} or (outcome.ineligible and self._only_here):
+        elif outcome.failing_stage in PAYER_STAGES or (outcome.ineligible and self._only_here):
             self._ended = True
             self.ended_by = outcome  # no other node can help
         elif outcome.failing_stage is Stage.RESERVE and self._only_here:

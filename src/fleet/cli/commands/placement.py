@@ -334,6 +334,10 @@ def capacity(
         output.text(
             "limited by the claim's and the unclaimed memory, which must cover the overcommit that locking loses"
         )
+    elif limiter == "quota":
+        resource = dimension if dimension == "instances" else noun_of(dimension)
+        allowed = f"the namespace's quota allows {account['fits']}"
+        output.text(f"{result['on_nodes']} on the nodes, but {allowed}: limited by {resource}")
     elif account["fits"] is not None and account["fits"] < result["on_nodes"]:
         payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
         resource = noun_of(account["binds"])

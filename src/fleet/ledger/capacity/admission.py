@@ -9,13 +9,14 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
     4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
-    6. claims, by uuid    guard: only under hard enforcement; then their limits on resources
+    6. quotas, by name    guard: what grows (`quotas/quota_guard.py`)
+       claims, by uuid    guard: only under hard enforcement; then their limits on resources
     7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
 Each step returns a value (`one_admission.py`).
 
-A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Each shared storage adds one; rules
-and supplies add some. A batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Each shared storage adds one; rules,
+supplies and a quota add some. A batch takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
 from collections import defaultdict
@@ -60,6 +61,7 @@ from fleet.ledger.plan import (
     ResizeCharge,
     Rollback,
 )
+from fleet.ledger.quotas import quota_counters, quota_guard
 from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, watches
 from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.hardware import options_of
@@ -111,7 +113,11 @@ HOLD_UNSIZED = Sql(f"""
         AND NOT {returning.AWAITS_COMPARISON} {{share}}
 """)
 # Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
-PAYERS = Sql("SELECT namespace, uuid FROM namespace_claims WHERE active_namespace IN :names AND expires_at > {now}")
+# A row without a uuid is a quota; `quota_limits.put` handles one that begins.
+PAYERS = Sql("""
+    SELECT namespace, uuid FROM namespace_claims WHERE active_namespace IN :names AND expires_at > {now}
+    UNION ALL SELECT namespace, NULL FROM namespace_quotas WHERE namespace IN :names
+""")
 LOCK_CLAIMS = Sql(
     "SELECT 1 FROM namespace_claims {by_primary_key} WHERE uuid IN :uuids ORDER BY uuid {for_update}", _SHORT_WAIT
 )
@@ -227,7 +233,7 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
     rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
 
     # Step 2
-    with_disk = _charge_storages(conn, charged)
+    with_disk = _charge_storages(conn, quota_guard.within_quota(conn, charged))
 
     # Step 3. The rules are judged here too, because only a create that gets its supplies is a neighbour of the next.
     stocks = LockedStocks(conn, _needs_of(with_disk), defers=True)
@@ -265,7 +271,7 @@ def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> li
     growths = [plan.growth for plan in plans]
     # The sort is stable: of two plans for one node, the earlier plan gets the capacity.
     lock_order = sorted(range(len(plans)), key=lambda index: growths[index].node_id)
-    namespaces = {growth.namespace for growth in growths if isinstance(growth, AddCharge)}
+    namespaces = {growth.namespace for growth in growths}
     tags: dict[str, set[str]] = {}
     for growth in growths:
         if growth.arrival is not None:
@@ -282,13 +288,16 @@ def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> li
     results = iter(batch.send())
     matched = {index for index in lock_order if next(results).matched == 1}
     mounts = {node_id: storages.Mount(storage, limit_gb) for node_id, storage, limit_gb in next(results).rows}
-    claims = {row[0]: row[1] for row in next(results).rows}
+    payers = next(results).rows
+    claims = {namespace: uuid for namespace, uuid in payers if uuid is not None}
+    with_quota = {namespace for namespace, uuid in payers if uuid is None}
     watched = {namespace for namespace in tags if any(next(results).row or ())}
     return [
         NodeCharged(
             plan=plans[index],
             claim=claims.get(growth.namespace),
-            # Only a match holds the node's lock, which keeps new watchers away.
+            # Only a match holds the node's lock, which keeps new watchers away, and makes a new quota wait.
+            may_have_quota=growth.namespace in with_quota or index not in matched,
             may_be_watched=growth.arrival is not None and (growth.namespace in watched or index not in matched),
             has_row=index in matched,
             mount=mounts.get(growth.node_id),
@@ -397,6 +406,10 @@ def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admissio
         by_payer[admission.node.claim].append(admission)
         CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.node.claim, holder=None)
     required = plan_rows.into(batch, *(admission.plan_with_events() for admission in admitted))
+    limited = quota_guard.limited_namespaces(admission.node for admission in admitted)
+    quotas_position = len(batch)
+    if limited:
+        quota_counters.LOCK.into(batch, names=limited)
     claim_guards = {}  # the position in the batch, by claim
     claims = [uuid for uuid in by_payer if uuid is not None]
     if claims and len(admitted) > 1:
@@ -409,6 +422,8 @@ def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admissio
 
     results = batch.send()
     plan_rows.check(required, results)
+    if limited:
+        quota_guard.charge_creates(batch.connection, quota_counters.locked_by(results[quotas_position]), admitted)
     if None in by_payer and results[-1].matched != 1:
         raise GuardRefused(Stage.CLUSTER)
     charged_claims = {uuid for uuid, position in claim_guards.items() if results[position].matched == 1}
@@ -428,7 +443,8 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
         case RedirectCharge():
             if MOVE_CHARGE.run(conn, admission.charge_values(), source=growth.from_node_id).rowcount != 1:
                 raise ChargeConflict
-            claim = admission.before.payer if admission.before else None
+            assert admission.before is not None
+            before = admission.before
         case ReserveCharge():
             move = admission.plan.operation
             holder = move.uuid if move else None
@@ -438,19 +454,21 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
                 if classify(error) is Trouble.DUPLICATE:
                     raise ChargeConflict from error
                 raise
-            claim = moves.begin(conn, growth, admission.held).payer
+            before = moves.begin(conn, growth, admission.held)
         case _:
             assert isinstance(growth, ResizeCharge)
-            claim = resize_charge.rewrite(conn, growth, holdings, refunds).payer
+            before = resize_charge.rewrite(conn, growth, holdings, refunds)
     changes_exclusive = admission.exclusive != admission.exclusive_before
     if changes_exclusive:
         charges.SET_EXCLUSIVE.run(conn, admission.exclusive.as_dict(), instance_uuid=growth.instance_uuid)
     plan_rows.write(Batch(conn), admission.plan_with_events())
     if isinstance(growth, ResizeCharge) and growth.sets_resources:
         instances.set_options(conn, growth.instance_uuid, options_of(holdings))
-    payment = Payment(claim)
+    if admission.node.may_have_quota:
+        quota_guard.charge_change(conn, admission.plan, before)
+    payment = Payment(before.payer)
     if growth.paid != Amounts() or changes_exclusive:
-        payment = payer.charge(conn, admission, claim)
+        payment = payer.charge(conn, admission, before.payer)
     refunds.to_payer(payment.claim, growth.shrunk)
     return payment
 

@@ -10,9 +10,11 @@ from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import GpuRequest, is_gpu
 from fleet.model.supply import Holding
 
+GROUPED_CHARACTERS_MAX = 120  # MariaDB groups a short text in memory, but a whole JSON column on disk
+
 _COLUMNS = f"""id, instance_uuid, role, node_id, namespace, payer, {each("#, grown_#, ahead_#")}, instances,
     placed_at, settled_at, grown_at, gpus, gpus_counted, gpu_kind, gpu_profile, sleepy,
-    exclusive_cpus, exclusive_memory_mb"""
+    exclusive_cpus, exclusive_memory_mb, spare_disk_gb"""
 _OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role]"
 FIND = WideSelect(_COLUMNS, _OF_INSTANCE + " ORDER BY id", ["holdings"])
 # To order a table that it believes small by id, MariaDB would scan it, and wait for the charges of other instances.

@@ -11,8 +11,8 @@ from fleet.ledger.claims import claim_views, resource_limits
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import AddCharge, Guards, Rollback
 from fleet.model.admission import Refused, Stage
-from fleet.model.payer import hard_resource_limits, resource_figures
-from fleet.model.resources import DimensionFigure
+from fleet.model.payer import hard_resource_limits
+from fleet.model.resources import DimensionFigure, figures_of_added
 
 Exceeded = dict[Admission, tuple[DimensionFigure, ...]]
 
@@ -45,7 +45,7 @@ def _check_claim(conn: Connection, claim: Record, held: Counter[str], admissions
     used = held - sum(additions, Counter[str]())
     exceeded = {}
     for admission, added in zip(admissions, additions, strict=True):
-        figures = resource_figures(_limits(claim, admission.plan.guards), used, added)
+        figures = figures_of_added(_limits(claim, admission.plan.guards), used, added)
         used += added
         over = tuple(figure for figure in figures if figure.exceeded)
         if not over:

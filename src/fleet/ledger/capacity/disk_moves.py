@@ -56,4 +56,7 @@ def _charge_for(db: Source, instance: InstanceView, disks: Sequence[Disk]) -> Re
         pool = storage_pools.pool_of(holding.name)
         if pool is not None:
             charged.append(Disk(pool, holding.amount, pool))
-    return None if gb_by_pool(charged) == gb_by_pool(disks) else disk_charges.charge_for(held, charged, disks)
+    spare_gb = gb_by_pool(disks).total() - gb_by_pool(instance.disks).total()
+    if gb_by_pool(charged) == gb_by_pool(disks) and spare_gb == held.spare_disk_gb:
+        return None
+    return replace(disk_charges.charge_for(held, charged, disks), spare_disk_gb=spare_gb)

@@ -13,11 +13,13 @@ from fleet.ledger import plan_rows
 from fleet.ledger.capacity import charges, holdings, locked_memory, locked_neighbours, release
 from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback, SettleMove, Written
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.instances import ROOT_POOL
 from fleet.model.admission import Charge, Refused, Stage
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.hardware import exclusive_of, options_of
+from fleet.model.quota import change_between
 from fleet.model.resources import Amounts
 from fleet.model.storage_pools import resource_name
 from fleet.model.supply import Holding, totals_of
@@ -89,6 +91,7 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
         payload = {"node_id": primary.node_id, "refused_node_id": incoming.node_id, "reason": wanted.reason}
         events.record(batch, "instance", uuid, "instance move aborted", payload, "warning")
     plan_rows.check(required, batch.send())
+    quota_counters.add(conn, primary.namespace, change_between(held, [stays]))
     refunds.to_payer(primary.payer, (primary.paid - stays.amounts).floored(), primary.exclusive - exclusive)
     refunds.finish()
     return Written()

@@ -27,7 +27,8 @@ from fleet.model.supply import Holding, totals_of
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)
 class NodeCharged:
     plan: Plan
-    claim: str | None  # that of its namespace; read only for a first charge
+    claim: str | None  # that of its namespace; it pays only a first charge
+    may_have_quota: bool
     may_be_watched: bool  # a constraint of another instance may refer to its tags
     has_row: bool  # false: the statement matched no capacity row, so the node's counters are unchanged
     mount: Mount | None  # None: the node has local disks

@@ -14,8 +14,10 @@ from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Plan, ReleaseCharges
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
 from fleet.model.admission import NOTHING, Charge
+from fleet.model.quota import change_between
 from fleet.model.resources import DIMENSIONS, Amounts
 
 RELEASED = "instance placement released"
@@ -136,10 +138,13 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
         events.record(batch, "instance", uuid, RELEASED, {**payload, **wanted.about})
     if wanted.about and not held:
         events.record(batch, "instance", uuid, RELEASED, {"charges": 0, **wanted.about})
+    quota_counters.LOCK.into(batch, names={charge.namespace for charge in held})
     results = batch.send()
     if results[0].matched != len(held):
         raise ChargeMovedError(uuid)  # a move began while this transaction waited for the lock of a charge
     plan_rows.check(required, results)
+    for quota in quota_counters.locked_by(results[-1]):
+        quota_counters.store(conn, quota.after(change_between(held, ())))
     for charge in held:
         if charge.role == "primary":
             refunds.to_payer(charge.payer, charge.paid, charge.exclusive)

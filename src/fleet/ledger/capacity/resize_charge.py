@@ -21,6 +21,7 @@ from fleet.model.supply import Holding, Need, totals_of
 
 REWRITE = Sql(f"""
     UPDATE charges SET {each("# = :#, grown_# = :grown_#")}, holdings = :holdings,
+        [spare_disk_gb = :spare_disk_gb,]
         grown_at = CASE WHEN :grows = 1 THEN {{now}} ELSE grown_at END
     WHERE id = :id
 """)
@@ -43,7 +44,7 @@ def early_result(growth: ResizeCharge, held: Sequence[Charge]) -> AlreadyPlaced 
         reason = "no_charge"
     elif primary.node_id != growth.node_id:
         reason = "charge_elsewhere"
-    elif primary.amounts == growth.amounts and not changes_holdings(growth, primary):
+    elif _is_unchanged(growth, primary):
         return AlreadyPlaced(growth.node_id)
     elif len(held) > 1:
         reason = "charge_moving"  # settling the move would undo the resize
@@ -52,6 +53,11 @@ def early_result(growth: ResizeCharge, held: Sequence[Charge]) -> AlreadyPlaced 
     else:
         return None
     return Refused(growth.node_id, Stage.NODE, ineligible=reason)
+
+
+def _is_unchanged(growth: ResizeCharge, charge: Charge) -> bool:
+    keeps_spare = growth.spare_disk_gb in {None, charge.spare_disk_gb}
+    return keeps_spare and charge.amounts == growth.amounts and not changes_holdings(growth, charge)
 
 
 def changes_holdings(growth: ResizeCharge, charge: Charge) -> bool:
@@ -86,7 +92,14 @@ def rewrite(conn: Connection, growth: ResizeCharge, holdings: Sequence[Holding],
     grown = (pending.grown_since(before, sample_at) + growth.amounts - before.amounts).floored()
     values = {**growth.amounts.as_dict(), **columns_of(grown=grown)}
     column = charges.holdings_column(holdings if growth.sets_resources else before.holdings)
-    REWRITE.run(conn, values, holdings=column, grows=growth.added != Amounts(), id=before.charge_id)
+    REWRITE.run(
+        conn,
+        values,
+        holdings=column,
+        spare_disk_gb=growth.spare_disk_gb,
+        grows=growth.added != Amounts(),
+        id=before.charge_id,
+    )
     if node and growth.shrunk != Amounts():
         after = replace(before, amounts=growth.amounts, grown=grown, grown_at_us=sample_at)
         # The guard has added the increase to the pending amounts already.

@@ -20,6 +20,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import Stuck, work_on_each
 from fleet.ledger.db.statements import Record, Source, Sql, amounts_of, each
 from fleet.ledger.nodes import node_rows
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events, leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import CLUSTER_DIMENSIONS
@@ -106,8 +107,10 @@ def reconcile(
     with db.read() as conn:
         nodes = expected_totals.nodes(conn)
         counters = expected_holdings.differences(conn)
+        quotas = quota_counters.figures(conn)
         repairs: list[tuple[str, Callable[..., Figures], list[Any]]] = [
             ("node", _fix_node, [node_id for node_id, figures in nodes.items() if wrong(figures)]),
+            ("quota", quota_counters.recount, [name for name, figures in quotas.items() if wrong(figures)]),
             ("claim", _fix_claim, [uuid for uuid, figures in expected_totals.claims(conn).items() if wrong(figures)]),
             ("node", expected_holdings.repair_node, sorted({key.node_id for key in counters} - {NO_NODE})),
             ("shared", expected_holdings.repair_shared, [key.name for key in counters if key.node_id == NO_NODE]),
@@ -141,6 +144,8 @@ def _correct(conn: Connection, fix: Callable[[Connection, Any], Figures], kind: 
         timeline = (kind, node_rows.name_of(conn, key) or str(key))
     elif kind == "claim":
         timeline = (kind, key)
+    elif kind == "quota":
+        timeline = ("namespace", key)
     for figure, (old, new) in wrong(fix(conn, key)).items():
         corrections.append(Correction(row, figure, old, new, timeline[1]))
         payload = {"row": row, "figure": figure, "old": old, "new": new, "difference": new - old}

@@ -28,6 +28,12 @@ class Blocker(NamedTuple):
 
 FEATURES: Final = (
     _Feature(
+        since="r0027",
+        name="a quota",
+        users=Sql("SELECT namespace, '' AS name, '' AS uuid FROM namespace_quotas ORDER BY namespace LIMIT :limit"),
+        remedy="run `fleet quota unset`; a hard claim can limit the namespace instead",
+    ),
+    _Feature(
         since="r0026",
         name="an evacuation after the fence level `ceph`",  # an earlier release would take the node for off
         users=Sql("""

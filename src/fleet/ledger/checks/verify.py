@@ -12,6 +12,7 @@ from fleet.ledger.checks import expected_holdings, expected_totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records.instances import ROOT_POOL, move_of
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
 from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
@@ -107,6 +108,7 @@ def _differences(conn: Connection) -> Iterator[Difference]:
     counters = {f"node {node_id}": figures for node_id, figures in expected_totals.nodes(conn).items()}
     counters |= {f"claim {uuid}": figures for uuid, figures in expected_totals.claims(conn).items()}
     counters |= {f"storage {name}": figures for name, figures in storages.figures(conn).items()}
+    counters |= {f"quota {name}": figures for name, figures in quota_counters.figures(conn).items()}
     counters["cluster"] = expected_totals.cluster(conn)
     for name, figures in counters.items():
         for figure, values in expected_totals.wrong(figures).items():

@@ -4,13 +4,15 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.claims import resource_limits
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
+from fleet.ledger.quotas import quota_counters
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.payer import Claim, Payer
 from fleet.model.resources import Amounts
 
 READ = Sql(f"""
     SELECT k.*, {cluster.UNUSED}, n.uuid AS claim, n.limit_resources, {each("n.limit_#, n.used_#")},
-        n.exclusive_cpus, n.exclusive_memory_mb
+        n.exclusive_cpus, n.exclusive_memory_mb,
+        EXISTS (SELECT 1 FROM namespace_quotas WHERE namespace = :namespace) AS has_quota
     FROM cluster_capacity k
     LEFT JOIN namespace_claims n ON n.active_namespace = :namespace AND n.expires_at > {{now}} WHERE k.id = 1
 """)
@@ -33,6 +35,7 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> Payer:
         idle -= claim.idle
     return Payer(
         claim=claim,
+        quota=quota_counters.find(db, namespace) if row["has_quota"] else None,
         unclaimed=cluster.unclaimed(row),
         idle_of_others=idle.as_dict(),
         ram_ratio=config.ram_overcommit_ratio,

@@ -8,11 +8,11 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity.charges import holdings_of
+from fleet.ledger.capacity.charges import GROUPED_CHARACTERS_MAX, holdings_of
 from fleet.ledger.claims.claim_charges import COVERS
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
 from fleet.model.gpu_inventory import GPUS
@@ -24,7 +24,6 @@ LOCK = Sql(f"""
     SELECT uuid, namespace, limit_resources FROM namespace_claims {{by_primary_key}}
     WHERE uuid IN :uuids AND {COVERS} ORDER BY uuid {{for_update}}
 """)
-GROUPED_CHARACTERS_MAX: Final = 120  # MariaDB groups a short text in memory, but a whole JSON column on disk
 # Equal charges travel as one row: a namespace can have thousands of disks in a pool, but few sizes. An incoming
 # charge has a row of its own, with what the primary charge of its instance holds.
 CHARGES = Sql(f"""

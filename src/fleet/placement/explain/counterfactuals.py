@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 import numpy as np
 
-from fleet.model.admission import Stage
+from fleet.model.admission import NAMESPACE_STAGES, PAYER_STAGES, Stage
 from fleet.model.decision import Decision
 from fleet.model.payer import Payer
 from fleet.model.request import Placement, PlacementRequest, Reason
@@ -104,7 +104,7 @@ def remedies(
 def of_refusal(scenario: Scenario, command: Command, note: Note) -> Sequence[Remedy]:
     """Return the remedies for a real refusal. `note` is the guard's last refusal; it is empty after mere contention."""
     verdict = rehearse(scenario)
-    if note and scenario.request.reason is Reason.FORK and note.get("failing_stage") not in {"claim", "cluster"}:
+    if note and scenario.request.reason is Reason.FORK and note.get("failing_stage") not in PAYER_STAGES:
         # Forks skip the stages, so run them on its node now. Like the guard, ignore the fork's other constraints.
         fields = {"placement_rules": (), "affinity": None, "metadata": None, "region": "", "arch": "", "instance": None}
         as_create = {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])}
@@ -155,7 +155,7 @@ def _minimal(found: Sequence[Remedy]) -> list[Remedy]:
 
 def _new_nodes(scenario: Scenario, command: Command, verdict: Verdict, found: Sequence[Remedy]) -> list[Remedy]:
     request = scenario.request
-    if verdict.denial and verdict.denial.stage is Stage.CLAIM and any(remedy.by != "time" for remedy in found):
+    if verdict.denial and verdict.denial.stage in NAMESPACE_STAGES and any(remedy.by != "time" for remedy in found):
         return []
     unpin = [edit for edit in any_node(request, scenario.frame).values() if command.allows(edit)]
     edits = []
@@ -390,6 +390,8 @@ class _RemedySearch:
         if denial is None or denial.stage is Stage.RESERVE:
             return [setting("SURVIVE", "node", "none")]
         assert scenario.payer is not None
+        if denial.stage is Stage.QUOTA:
+            return [payer_edits.larger_quota(denial)]
         if denial.stage is Stage.CLAIM:
             larger, lacking = payer_edits.larger_claim(scenario, verdict.at)
             return [] if lacking else [larger]

@@ -77,6 +77,9 @@ def _try(scenario: Scenario) -> tuple[list[Edit] | None, dict[str, int]]:
     """Return the further edits that admit the request, or else None and what the cluster still lacks."""
     further = []
     verdict = rehearse(scenario)
+    if verdict.denial and verdict.denial.stage is Stage.QUOTA:
+        further.append(payer_edits.larger_quota(verdict.denial))
+        verdict = rehearse(scenario.after(further))
     if verdict.denial and verdict.denial.stage is Stage.CLAIM:
         claim, lacking = payer_edits.larger_claim(scenario, verdict.at)
         if lacking:

@@ -1,12 +1,13 @@
 """The changes that get a request past its quota, its claim or the cluster."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
 from fleet.model.admission import Stage
 from fleet.model.payer import Denial, Payer
-from fleet.model.resources import CLUSTER_DIMENSIONS, amount_text
+from fleet.model.quota import use_text
+from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, DimensionFigure, amount_text
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.edits import Edit, amount_fields, amount_of, change_of, in_whole_pages, updated
 from fleet.placement.explain.explanation import amounts_text
@@ -51,14 +52,20 @@ def affordable(scenario: Scenario, command: Command, at: int | None, denial: Den
     return amounts
 
 
+def larger_quota(denial: Denial) -> Edit:
+    before, after = _limits_that_fit(denial.figures)
+    raised = " and ".join(f"from {before[name]} to {use_text(after[name], name)}" for name in after)
+    changes = [{"action": "raise-quota", **change_of(_limit_field(name), before[name], after[name])} for name in after]
+    return Edit(f"raise the namespace's quota {raised}", changes, payer=partial(Payer.with_quota, limits=after))
+
+
 def larger_claim(scenario: Scenario, at: int | None) -> tuple[Edit, dict[str, int]]:
     """Raise each limit that refuses. Also return what the cluster lacks to grant that."""
     assert scenario.payer is not None
     assert scenario.payer.claim is not None
     bill = scenario.bill(at)
     exceeded = [figure for figure in scenario.payer.claim_figures(bill) if figure.exceeded]
-    before = {figure.dimension: int(figure.limit or 0) for figure in exceeded}
-    after = {figure.dimension: int(figure.used + figure.requested) for figure in exceeded}
+    before, after = _limits_that_fit(exceeded)
     limited = {*CLUSTER_DIMENSIONS, *scenario.payer.claim.resource_limits}
     grown = [f"from {before[name]} to {amount_text(after[name], name)}" for name in after if name in limited]
     clauses = [f"grow the namespace's claim {' and '.join(grown)}"] if grown else []
@@ -83,6 +90,8 @@ def smaller_claims(payer: Payer, lacking: dict[str, int]) -> Edit | None:
 
 def waiting(payer: Payer, denial: Denial) -> Edit | None:
     lacking = denial.lacking
+    if denial.stage is Stage.QUOTA:
+        return _less_of_quota(denial)
     if denial.stage is Stage.CLAIM:
         owner = "the namespace"
         used = {figure.dimension: int(figure.used) for figure in denial.figures}
@@ -97,5 +106,23 @@ def waiting(payer: Payer, denial: Denial) -> Edit | None:
     return Edit(text, [{"action": "wait", "payer": str(denial.stage), "frees": lacking}], payer=freed)
 
 
+def _less_of_quota(denial: Denial) -> Edit | None:
+    if any(figure.used < figure.shortfall for figure in denial.figures):
+        return None
+    _, limits = _limits_that_fit(denial.figures)
+    amounts = " and ".join(use_text(amount, name) for name, amount in denial.lacking.items())
+    change = {"action": "wait", "payer": str(denial.stage), "frees": denial.lacking}
+    freed = partial(Payer.with_quota, limits=limits)  # for this request, the effect is the same
+    return Edit(f"wait until the namespace has given up {amounts}", [change], payer=freed)
+
+
+def _limits_that_fit(figures: Sequence[DimensionFigure]) -> tuple[dict[str, int], dict[str, int]]:
+    """Return the exceeded limits, and what they would have to be."""
+    exceeded = [figure for figure in figures if figure.exceeded]
+    before = {figure.dimension: int(figure.limit or 0) for figure in exceeded}
+    after = {figure.dimension: int(figure.used + figure.requested) for figure in exceeded}
+    return before, after
+
+
 def _limit_field(dimension: str) -> str:
-    return f"limit_{dimension}" if dimension in CLUSTER_DIMENSIONS else f"limit_resources[{dimension}]"
+    return f"limit_{dimension}" if dimension in DIMENSIONS else f"limit_resources[{dimension}]"

@@ -88,7 +88,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
         ignored.update(features)
         if request is None:
             continue
-        if request.namespace in claimants or row.code == "claim_exceeded":
+        if request.namespace in claimants or row.code in {"claim_exceeded", "quota_exceeded"}:
             ignored["claim"] += 1
         # The creates of a batch can share a seed. The model decides each alone, and would put them all on one node.
         seed = name_hash(row.id) & SEED_MAX if row.seed in seeds else row.seed

@@ -37,6 +37,8 @@ def by_payer(scenario: Scenario, locking: Locking) -> dict[str, Any]:
         return {"payer": str(payer.stage), "fits": None, "binds": None}
     fits = bisect_largest(lambda count: not denials(count), 1, UNBOUNDED) or 0
     denial = denials(fits + 1)[0]
+    if denial.stage is Stage.QUOTA:
+        return {"payer": str(denial.stage), "fits": fits, "binds": next(iter(denial.lacking))}
     binds = next(iter(denial.lacking)) if denial.stage is payer.stage else "unclaimed_memory_mb"
     return {"payer": str(payer.stage), "fits": fits, "binds": binds}
 

@@ -11,7 +11,7 @@ from typing import Final
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
-from fleet.model.admission import Stage
+from fleet.model.admission import NAMESPACE_STAGES
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest, fields_with, parse_stored_request
 from fleet.model.request_traits import Role
@@ -50,7 +50,7 @@ def request_node(ctx: Context, request: PlacementRequest, frame: FleetColumns) -
                 return False
         payer = claim_headroom.headroom_of(db, request.namespace or "", config)
         denials = Scenario(request=request, frame=frame, seed=0, payer=payer).denials(None)
-        if any(denial.stage is Stage.CLAIM for denial in denials):  # the claim would refuse it on a new node too
+        if any(denial.stage in NAMESPACE_STAGES for denial in denials):
             return False
         recent = spawns.recent_nodes(db, pool, dedicated=config.dedicated_sleepy_nodes)
         if all(node.state is NodeState.ACTIVE for node in recent):

@@ -9,7 +9,7 @@ from fleet.ledger.nodes import abilities
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import closed_pools
-from fleet.model.admission import Stage
+from fleet.model.admission import PAYER_STAGES, Stage
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
@@ -28,7 +28,7 @@ from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
 
 NODES_NAMED_MAX: Final = 5
-_GUARDS_OF_FLEET: Final = frozenset({Stage.CLAIM, Stage.CLUSTER, Stage.RESERVE})
+_GUARDS_OF_FLEET: Final = PAYER_STAGES | {Stage.RESERVE}
 
 
 def admit_disks(

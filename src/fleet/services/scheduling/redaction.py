@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from fleet.model import storage_pools
-from fleet.model.admission import Stage
+from fleet.model.admission import PAYER_STAGES, Stage
 from fleet.model.disks import disks_of_request
 from fleet.model.request import fields_with
 from fleet.model.request_traits import Tenant
@@ -32,7 +32,7 @@ View = Callable[[Any], Any]
 
 # The summary of these refusals names no node, so a tenant reads all of it.
 _OPEN_CODES: Final = {
-    *("claim_exceeded", "placement_busy", "labels_unmatched", "no_nodes", "no_gpu_nodes"),
+    *("claim_exceeded", "quota_exceeded", "placement_busy", "labels_unmatched", "no_nodes", "no_gpu_nodes"),
     *("unknown_image", "node_not_found"),
 }
 _OPEN_STAGES: Final = {
@@ -123,7 +123,7 @@ def _dimensions(document: Document) -> Any:
     dimensions = document["dimensions"]
     if isinstance(dimensions, dict):  # how many nodes refused for each dimension
         return dimensions
-    is_of_payer = document.get("failing_stage") in {Stage.CLAIM, Stage.CLUSTER}
+    is_of_payer = document.get("failing_stage") in PAYER_STAGES
     return _PAYER_FIGURES(dimensions) if is_of_payer else _NODE_FIGURES(dimensions)
 
 

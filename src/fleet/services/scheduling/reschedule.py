@@ -255,7 +255,12 @@ def move_plan(current: ChargedInstance, reason: Reason, on: Candidate, **payload
     held = current.charge
     return Plan(
         charge=ReserveCharge.of(
-            on.charge, held=held.amounts, gpus=held.gpus, sleepy=held.sleepy, revision=current.instance.revision
+            on.charge,
+            held=held.amounts,
+            gpus=held.gpus,
+            sleepy=held.sleepy,
+            revision=current.instance.revision,
+            is_resize=reason is Reason.RESIZE,
         ),
         guards=on.guards,
         changes=(InstanceChange(uuid=current.instance.uuid, states=PLACEABLE),),

@@ -21,7 +21,12 @@ FAILED: Final = "schedule failed, "
 WAIVER_NOTE: Final[Mapping[str, Any]] = {"demand_waived": True}
 WAIVED: Final = "no candidate admitted and some refused on demand alone, waiving demand guard"
 NODES_NAMED_MAX: Final = 3
-PAYERS = {Stage.CLAIM: "the namespace's claim", Stage.CLUSTER: "the cluster's unclaimed side"}
+_CODES: Final = {Stage.QUOTA: "quota_exceeded", Stage.CLAIM: "claim_exceeded"}
+PAYERS = {
+    Stage.QUOTA: "the namespace's quota",
+    Stage.CLAIM: "the namespace's claim",
+    Stage.CLUSTER: "the cluster's unclaimed side",
+}
 OUTCOMES: Final = {
     Admitted: WalkOutcome.ADMITTED,
     AlreadyPlaced: WalkOutcome.ALREADY_PLACED,
@@ -154,7 +159,7 @@ def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = ""
             command = f"`fleet claim update` with --resource {figure.dimension}=GIB"
             detail += f"; a root disk there needs a limit that covers all disks in the pool; the admin runs {command}"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
-    return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
+    return GuardDenial(_CODES.get(stage, "out_of_capacity"), detail, extra)
 
 
 def note_of_try(node: str, outcome: AdmissionOutcome, *, waived: bool) -> dict[str, Any]:

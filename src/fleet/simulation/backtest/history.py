@@ -22,7 +22,7 @@ IGNORED: Final = {
     "fork": "placed like creates, on any node",
     "pin_to_removed_node": "placed without their pin",
     "uninstalled_strategy": "placed with the cluster's strategy",
-    "claim": "claims reserve and limit nothing, but what a hard claim refused stays refused",
+    "claim": "claims reserve and limit nothing, but what a hard claim or a quota refused stays refused",
     "repeated_refusal": "a repetition of a refused request counts as a request of its own",
     "resize": "these instances keep one size",
     "migrate": "these instances stay where they were placed",

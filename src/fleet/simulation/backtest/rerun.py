@@ -84,7 +84,7 @@ class Rerunner:
         return not self._place(unpinned, key, resident)
 
     def _answer(self, past: PastRequest, key: str) -> str:
-        if past.refusal == "claim_exceeded":
+        if past.refusal in {"claim_exceeded", "quota_exceeded"}:
             return past.refusal
         refusal = self._place(past.request, key, past)
         for kind in past.further_gpu_kinds:

@@ -8,6 +8,7 @@ import { resourceName, words } from "./phrases.js";
 const REFUSALS = new Map([
   ["affinity_unsatisfiable", ["rules not met", "no node has the neighbours that it requires"]],
   ["affinity_unsatisfied", ["rules not met", "no node satisfies its rules"]],
+  ["quota_exceeded", ["over the quota", "the namespace's quota has no room"]],
   ["claim_exceeded", ["over the claim", "the namespace's claim has no room"]],
   ["labels_unmatched", ["no such labels", "no node has the requested labels"]],
   ["no_gpu_nodes", ["no GPU node", "no node offers such GPUs"]],

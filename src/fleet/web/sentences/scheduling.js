@@ -44,6 +44,7 @@ function atStage(payload, stage) {
 }
 
 const PAYERS = {
+  quota: "the namespace's quota",
   claim: "the namespace's claim",
   cluster: "the capacity outside the claims",
   reserve: "the capacity outside the failure reserve",

@@ -1,0 +1,119 @@
+"""The counters of a quota. Every transaction that changes what a namespace uses locks and writes its row.
+
+So a sum of the charges under that lock is exact: a transaction that it does not see adds its change afterwards.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from sqlalchemy import Connection
+
+from fleet.ledger.capacity import charges
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, StatementResult, WideSelect, each, to_json
+from fleet.model.quota import Quota, Use, only_resources, use_of_instance
+from fleet.model.resources import DIMENSIONS
+
+_COLUMNS = f"namespace, {each('used_#', DIMENSIONS)}, updated_at"
+_DOCUMENTS = ("limits", "used_resources")
+_OF_SOME = "FROM namespace_quotas {by_primary_key} WHERE namespace IN :names ORDER BY namespace"
+READ = WideSelect(_COLUMNS, _OF_SOME, _DOCUMENTS)
+LOCK = WideSelect(_COLUMNS, _OF_SOME + " {for_update}", _DOCUMENTS)
+LIST = WideSelect(
+    _COLUMNS, "FROM namespace_quotas WHERE namespace > :after ORDER BY namespace [LIMIT :limit]", _DOCUMENTS
+)
+STORE = Sql(f"""
+    UPDATE namespace_quotas SET {each("used_# = :#", DIMENSIONS)}, used_resources = :resources
+    WHERE namespace = :namespace
+""")
+# One statement, because a move changes no use, and so does not wait for the lock. Equal charges travel as one row.
+# The two charges of a moving instance have rows of their own.
+CHARGES = Sql(f"""
+    SELECT g.alike, c.* FROM (
+        SELECT MIN(own.id) AS id, COUNT(*) AS alike FROM charges own
+        WHERE own.namespace = :namespace
+        GROUP BY {each("own.#", DIMENSIONS)}, own.gpus, own.spare_disk_gb,
+            SUBSTR(own.holdings, 1, {charges.GROUPED_CHARACTERS_MAX}),
+            CASE WHEN LENGTH(own.holdings) > {charges.GROUPED_CHARACTERS_MAX} OR own.instance_uuid IN (
+                SELECT instance_uuid FROM charges WHERE namespace = :namespace AND role = 'incoming')
+            THEN own.id END) g
+    JOIN charges c ON c.id = g.id
+""")
+
+
+def find(source: Source, namespace: str) -> Quota | None:
+    return read(source, [namespace]).get(namespace)
+
+
+def read(source: Source, namespaces: Collection[str]) -> dict[str, Quota]:
+    return {row["namespace"]: _quota_of(row) for row in READ.all(source, names=namespaces)}
+
+
+def listing(source: Source, limit: int | None = None, after: str = "") -> list[Quota]:
+    return [_quota_of(row) for row in LIST.all(source, limit=limit, after=after)]
+
+
+def lock(conn: Connection, namespace: str) -> Quota | None:
+    row = LOCK.first(conn, names=[namespace])
+    return _quota_of(row) if row else None
+
+
+def locked_by(result: StatementResult) -> list[Quota]:
+    """Read what `LOCK` has returned in a batch."""
+    return [_quota_of(LOCK.decode(*row)) for row in result.rows]
+
+
+def store(target: Connection | Batch, quota: Quota) -> None:
+    """Write the use of a locked quota."""
+    counters = {name: quota.used[name] for name in DIMENSIONS}
+    STORE.into(target, counters, resources=to_json(only_resources(quota.used)), namespace=quota.namespace)
+
+
+def add(conn: Connection, namespace: str, change: Mapping[str, int]) -> Quota | None:
+    """Count a change without a guard. Return the quota as it was; None if there is none, or no change."""
+    quota = lock(conn, namespace) if change else None
+    if quota is not None:
+        store(conn, quota.after(change))
+    return quota
+
+
+def charged(source: Source, namespace: str) -> Use:
+    """Sum the charges of a namespace."""
+    by_instance: dict[str, list[Record]] = {}
+    for row in CHARGES.all(source, namespace=namespace):
+        by_instance.setdefault(row["instance_uuid"], []).append(row)
+    total: Use = Counter()
+    for rows in by_instance.values():
+        for name, amount in use_of_instance(map(charges.charge_of, rows)).items():
+            total[name] += rows[0]["alike"] * amount
+    return total
+
+
+def figures(source: Source) -> dict[str, dict[str, tuple[int, int]]]:
+    """Return the stored and the expected value of each counter, by namespace."""
+    return {quota.namespace: _compared(quota.used, charged(source, quota.namespace)) for quota in listing(source)}
+
+
+def recount(conn: Connection, namespace: str) -> dict[str, tuple[int, int]]:
+    """Correct the counters of a quota. Return the old and the new value of each."""
+    quota = lock(conn, namespace)
+    if quota is None:
+        return {}
+    expected = charged(conn, namespace)
+    store(conn, replace(quota, used=expected))
+    return _compared(quota.used, expected)
+
+
+def _compared(stored: Use, expected: Use) -> dict[str, tuple[int, int]]:
+    return {f"used_{name}": (stored[name], expected[name]) for name in {**stored, **expected}}
+
+
+def _quota_of(row: Record) -> Quota:
+    counters = {name: row[f"used_{name}"] for name in DIMENSIONS}
+    return Quota(
+        namespace=row["namespace"],
+        limits=json.loads(row["limits"]),
+        used=Counter(counters | json.loads(row["used_resources"])),
+        updated_at_us=row["updated_at"],
+    )
