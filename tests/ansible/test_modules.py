@@ -338,7 +338,28 @@ def test_namespace_and_its_claim(controller):
     assert played["failed: too large"]["problem"]["code"] == "claim_capacity"
 
 
-def test_custom_resources_and_their_quota(controller, admin):
+def test_quota(controller, admin):
+    admin.namespaces.create("limited")
+    quota = partial(task, "quota", namespace="limited")
+    played = controller.play(
+        {
+            "changed: check": quota(check=True, limit_cpus=0),
+            "ok: still absent": quota(state="absent"),
+            "changed: set": quota(limit_cpus=0, limit_instances=2, limit_resources={"gpus": "1"}),
+            "ok: again": quota(limit_cpus=0, limit_disk_gb=-1),
+            "changed: remove one": quota(limit_instances=-1),
+            "failed: negative": quota(limit_cpus=-2),
+            "changed: unset": quota(state="absent"),
+        }
+    )
+
+    assert_outcomes(played)
+    left = played["changed: remove one"]["quota"]
+    assert (left["limit_cpus"], left["limit_instances"], left["limit_resources"]) == (0, None, {"gpus": 1})
+    assert admin.quotas.find("limited") is None
+
+
+def test_custom_resources_and_their_limit(controller, admin):
     admin.namespaces.create("licensed")
     node = partial(task, "node", name="a")
     claim = partial(task, "claim", namespace="licensed")

@@ -12,6 +12,7 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.schema import metadata
+from fleet.ledger.quotas import quota_limits
 from fleet.ledger.records import cluster_config, namespaces
 
 TENANTS = ("one", "two")
@@ -179,14 +180,17 @@ def _empty_ledger() -> bytes:
         migrate(database)
         for tenant in TENANTS:
             namespaces.ensure(database, tenant)
+        # It refuses nothing, but its counters must verify after every step.
+        quota_limits.put(database, TENANTS[0], lambda _present: {"instances": 1000})
         for key, value in SETTINGS.items():
             cluster_config.store(database, key, value)
         database.close()
         with closing(sqlite3.connect(f"{folder}/ledger.db", isolation_level=None)) as connection:
             connection.execute("PRAGMA journal_mode = DELETE")
-            connection.execute("DELETE FROM events")  # these three have the real time
+            connection.execute("DELETE FROM events")  # these four have the real time
             connection.execute("UPDATE config SET updated_at = 0")
             connection.execute("UPDATE namespaces SET created_at = 0")
+            connection.execute("UPDATE namespace_quotas SET updated_at = 0")
             for table in sorted(metadata.tables.keys() - UNCHECKED):
                 for write in ("INSERT", "UPDATE", "DELETE"):
                     trigger = f"CREATE TRIGGER {table}_{write} AFTER {write} ON {table}"

@@ -3,14 +3,16 @@
 from contextlib import suppress
 
 from fleet.ledger.capacity import cluster, failure_reserve
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import instances, namespaces
 from fleet.services.operations.create import Created
 from tests.support import fleet_setup, placement_setup
 from tests.support.cell_offers import DEVICE, cell
+from tests.support.quota_setup import set_quota
 from tests.support.remedy_trials import TENANTS, Rejected, Request
 
 NO_DB = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
-QUOTAS_MAX = {"dedicated-cpus": 6, "huge-pages-mb": 4096, DEVICE: 2, "licence": 3, "gpus": 2, "pool/bulk": 60}
+LIMITS_MAX = {"dedicated-cpus": 6, "huge-pages-mb": 4096, DEVICE: 2, "licence": 3, "gpus": 2, "pool/bulk": 60}
 
 
 def build(site, draw):
@@ -98,9 +100,17 @@ def add_claim(site, draw, namespace):
         f"limit_{name}": sum(row[name] for row in held) + int(max(0, amount) * draw.choice([0.1, 0.4, 0.7, 1]))
         for name, amount in left.items()
     }
-    body["limit_resources"] = {name: draw.randint(0, most) for name, most in QUOTAS_MAX.items() if draw.random() < 0.5}
+    body["limit_resources"] = {name: draw.randint(0, most) for name, most in LIMITS_MAX.items() if draw.random() < 0.5}
     with suppress(Rejected):  # beside the first claim, the failure reserve may leave too little
         site.admin("POST", f"/auth/namespaces/{namespace}/claims", {**body, "expires_in_seconds": 3600})
+
+
+def add_quota(site, draw, namespace):
+    """Limit three things to about their use."""
+    used = quota_counters.charged(site.db, namespace)
+    room = {"cpus": 5, "memory_mb": 6000, "disk_gb": 30, "instances": 2, "dedicated-cpus": 2, "licence": 1, "gpus": 1}
+    limits = {name: max(0, used[name] + draw.randint(-1, room[name])) for name in draw.sample(list(room), 3)}
+    set_quota(site.db, namespace, **limits)
 
 
 def amount(draw, most, scale):

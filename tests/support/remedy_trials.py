@@ -202,6 +202,8 @@ def carry_out(site, request, remedy):
                 site.admin("PUT", f"/nodes/{node}", {"label_changes": labels})
             case "set-config":
                 site.admin("PUT", f"/admin/config/{change['key']}", {"value": change["to"]})
+            case "raise-quota":
+                site.admin("PATCH", f"/auth/namespaces/{request.namespace}/quota", as_body(change))
             case "grow-claim":
                 ((path, _),) = claims_of(site, [request.namespace])
                 site.admin("PUT", path, as_body(change))

@@ -40,6 +40,7 @@ COMMANDS: Final = {
     "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
     "key": ("cli.commands.namespace:keys", "Manage the API keys of a namespace."),
+    "quota": ("cli.commands.quota:app", "Limit what a namespace may use, without reserving it."),
     "claim": ("cli.commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
     "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),
     "task": ("cli.commands.task:app", "Follow and cancel drains, evacuations and rebalancing runs."),

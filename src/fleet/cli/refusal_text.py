@@ -15,6 +15,7 @@ FLAGS: Final = {
     "limit_cpus": "--cpus",
     "limit_memory_mb": "--memory (MiB)",
     "limit_disk_gb": "--disk (GiB)",
+    "limit_instances": "--instances",
     "expires_in_seconds": "--expires-in",
     "history_seconds": "--history",
     "strategies": "--strategies",
@@ -101,6 +102,8 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
         if "claim" in names:
             return f"{message}: {names['claim']} of {names['namespace']}", []
         kind = "namespace"
+    if kind == "quota":
+        return f"namespace {names['namespace']} has no quota", []
     if kind == "key":
         return f"{message}: {names['key']} of {names['namespace']}", [f"List them: fleet key list {names['namespace']}"]
     if kind in names and kind != "disk":  # The API names a missing disk, and suggests another.

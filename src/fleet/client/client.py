@@ -8,6 +8,7 @@ from fleet.client.leftovers import Leftovers
 from fleet.client.maintenance import Maintenances
 from fleet.client.namespaces import Claims, Keys, Namespaces
 from fleet.client.nodes import Nodes, Tasks
+from fleet.client.quotas import Quotas
 from fleet.client.records import Status
 from fleet.client.session import Session
 from fleet.client.snapshots import Snapshots
@@ -61,6 +62,10 @@ class Client(Session):
     @property
     def keys(self) -> Keys:
         return Keys(self)
+
+    @property
+    def quotas(self) -> Quotas:
+        return Quotas(self)
 
     @property
     def claims(self) -> Claims:

@@ -154,6 +154,10 @@ class ClaimExceeded(Forbidden):
     pass
 
 
+class QuotaExceeded(Forbidden):
+    pass
+
+
 class NotFound(ApiError):
     """Also for an object of another namespace, and for a route that an older API lacks."""
 
@@ -212,6 +216,7 @@ class ServerError(ApiError):
 
 
 BY_CODE: Final[Mapping[str, type[ApiError]]] = {
+    "quota_exceeded": QuotaExceeded,
     "claim_exceeded": ClaimExceeded,
     "name_taken": NameTaken,
     "ambiguous_name": AmbiguousName,

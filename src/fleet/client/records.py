@@ -424,6 +424,25 @@ class NewKey(Key):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Quota(Record):
+    """A limit of None is unlimited."""
+
+    namespace: str
+    limit_cpus: int | None
+    limit_memory_mb: int | None
+    limit_disk_gb: int | None
+    limit_instances: int | None
+    limit_resources: dict[str, int]
+    used_cpus: int
+    used_memory_mb: int
+    used_disk_gb: int
+    used_instances: int
+    used_resources: dict[str, int]
+    warnings: list[str]
+    updated_at: datetime
+
+
+@dataclass(frozen=True, kw_only=True)
 class Claim(Record):
     uuid: str
     namespace: str

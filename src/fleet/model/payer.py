@@ -92,7 +92,6 @@ class Bill:
     resources: Mapping[str, int] = field(default_factory=dict)
     grows: bool = False  # the instance has a charge already
     root_pool: str = DEFAULT_POOL
-    spare_disk_gb: int = 0  # the second copy of a disk that moves
     lost_mb: int = 0  # of the cluster's total, because it locks memory
     regained_mb: int = 0  # because it unlocks memory
     is_in_totals: bool = True  # false on an unsized node
@@ -172,7 +171,7 @@ class Payer:
         return figures + figures_of_added(resources, claim.held, bill.resources)
 
     def quota_figures(self, bill: Bill) -> tuple[DimensionFigure, ...]:
-        return self.quota.figures(use_of(bill.change, bill.resources, bill.spare_disk_gb)) if self.quota else ()
+        return self.quota.figures(use_of(bill.change, bill.resources)) if self.quota else ()
 
     def denials(self, bill: Bill) -> list[Denial]:
         """Return the guards that refuse, in the order in which the ledger asks them."""

@@ -17,11 +17,12 @@ from fleet.terraform.image import ImageResource
 from fleet.terraform.installation import SOURCE
 from fleet.terraform.instance import InstanceResource
 from fleet.terraform.problems import report
+from fleet.terraform.quota import QuotaResource
 from fleet.terraform.resource import FleetResource
 
 PREFIX = "fleet_"
 RESOURCES: Mapping[str, type[FleetResource]] = {
-    PREFIX + kind.NAME: kind for kind in (InstanceResource, ImageResource, ClaimResource)
+    PREFIX + kind.NAME: kind for kind in (InstanceResource, ImageResource, ClaimResource, QuotaResource)
 }
 
 

@@ -15,7 +15,7 @@ from fleet.ledger.db.database import Database
 from tests.deploy.roots import REPOSITORY
 from tests.support import crowded_fleets
 from tests.support.quick_schema import migrate_quickly
-from tests.support.remedy_trials import Trial, serving, try_remedies
+from tests.support.remedy_trials import TENANTS, Trial, serving, try_remedies
 
 BEFORE_REHEARSALS = "3d2efa15"  # its remedies were verified by a decision alone
 REMEDIES = 2000
@@ -30,12 +30,14 @@ def site(tmp_path):
         yield site
 
 
-def refusals_of(site, folder, seed, requests):
+def refusals_of(site, folder, seed, requests, limited=()):
     """Return the refused requests to one fleet, each with the trials of its remedies. `fleet.db` keeps the fleet."""
     draw = random.Random(seed)
     site.draw.seed(f"the API of {seed}")
     site.load(folder / "empty.db")
     guests = crowded_fleets.build(site, draw)
+    for namespace in limited:
+        crowded_fleets.add_quota(site, draw, namespace)
     site.save(folder / "fleet.db")
     site.load(folder / "fleet.db")
     asked = [crowded_fleets.request(draw, guests) for _ in range(requests)]
@@ -57,12 +59,12 @@ def figures_of(refusals):
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("seed", range(2))
-def test_remedies_work(site, tmp_path, monkeypatch, seed):
+@pytest.mark.parametrize(("seed", "limited"), [(0, ()), (1, ()), (2, TENANTS), (3, TENANTS)])
+def test_remedies_work(site, tmp_path, monkeypatch, seed, limited):
     for module in ("survival_proof", "survival_forecast"):  # no proof is late on a busy machine
         monkeypatch.setattr(f"fleet.services.scheduling.{module}.PLANNING_SECONDS", 600)
 
-    refusals = refusals_of(site, tmp_path, seed, requests=12)
+    refusals = refusals_of(site, tmp_path, seed, requests=12, limited=limited)
 
     assert failures_of(refusals) == []
     assert figures_of(refusals)["remedies"] > 0

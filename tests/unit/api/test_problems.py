@@ -17,6 +17,7 @@ STATUSES = {
     "not_supported": 400,
     "unauthenticated": 401,
     "forbidden": 403,
+    "quota_exceeded": 403,
     "claim_exceeded": 403,
     "not_found": 404,
     "node_not_found": 404,

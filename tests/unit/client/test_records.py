@@ -8,7 +8,18 @@ from datetime import UTC, datetime
 import pytest
 
 from fleet.api import instance_schemas
-from fleet.api.routers import claims, disk_snapshots, images, namespaces, nodes, operations, rebalance, status, tasks
+from fleet.api.routers import (
+    claims,
+    disk_snapshots,
+    images,
+    namespaces,
+    nodes,
+    operations,
+    quotas,
+    rebalance,
+    status,
+    tasks,
+)
 from fleet.client import Instance, NewKey, UnexpectedResponse, records
 from fleet.client.instances import InstanceChanges, InstanceFields
 from fleet.client.namespaces import ClaimChanges, RotateOptions
@@ -29,6 +40,7 @@ from fleet.services.inventory.nodes import NodeBody
         (records.Task, tasks.TaskAnswer),
         (records.Namespace, namespaces.NamespaceAnswer),
         (records.NewKey, namespaces.NewKeyAnswer),
+        (records.Quota, quotas.QuotaAnswer),
         (records.Claim, claims.ClaimAnswer),
         (records.Status, status.StatusAnswer),
         (records.StatusCheck, status.StatusCheckAnswer),

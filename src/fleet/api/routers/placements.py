@@ -80,7 +80,9 @@ ExplainBody = Annotated[_EitherBody, PlainValidator(_explain_body, json_schema_i
 
 
 class PayerAnswer(ResponseModel):
-    payer: str = Field(description="what would be charged: the namespace's claim or the cluster")
+    payer: str = Field(
+        description="what would be charged: the namespace's claim or the cluster; `quota` if that refuses"
+    )
     claim: str | None
     dimensions: list[dict[str, Any]]
     refuses: dict[str, str] | None = Field(description="the error if the payer or `SURVIVE=node` refuses")

@@ -1,6 +1,7 @@
 """`fleet namespace` and `fleet key`."""
 
 import contextlib
+from contextlib import suppress
 from typing import Annotated
 
 from typer import Argument, Option
@@ -9,11 +10,12 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.output import warn
+from fleet.cli.quota_text import print_quota
 from fleet.cli.rate_options import RateOptions
 from fleet.cli.resource_option import resource_limits_of
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
-from fleet.client import ApiError
+from fleet.client import ApiError, NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
@@ -47,7 +49,7 @@ def create(cli: CliContext, name: Namespace) -> None:
 
 @app.command()
 def show(cli: CliContext, name: Namespace) -> None:
-    """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
+    """Show a namespace with its use and the limits of its claim and quota. A tenant can read its own."""
     namespace = cli.api.get(namespace_path(name))
     if not cli.output.is_human or "used_cpus" not in namespace:  # compat(0.1.0): its API reports no use
         cli.output.record(namespace)
@@ -67,6 +69,10 @@ def show(cli: CliContext, name: Namespace) -> None:
         rows.append({"dimension": dimension, "limit": limit, "used": used, "left": max(0, limit - used)})
     cli.output.text()
     cli.output.listing(rows, ("dimension", "limit", "used", "left"))
+    with suppress(NotFound):
+        quota = cli.api.get(f"{namespace_path(name)}/quota")
+        cli.output.text()
+        print_quota(cli.output, quota)
 
 
 @app.command()

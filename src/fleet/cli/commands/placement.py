@@ -49,6 +49,11 @@ from fleet.names import SYSTEM
 from fleet.placement.explain.ruled_out import predicate, stage_words
 
 EXPLAIN_ROWS_MAX: Final = 10
+PAYERS: Final = {
+    "quota": "the namespace's quota",
+    "claim": "the namespace's claim",
+    "cluster": "the cluster's unclaimed capacity",
+}
 CAPACITY_ROWS_MAX: Final = 20
 IMAGE_DEFAULTS: Final = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 REASONS: Final = ("resize", "migrate", "evacuate")
@@ -334,13 +339,9 @@ def capacity(
         output.text(
             "limited by the claim's and the unclaimed memory, which must cover the overcommit that locking loses"
         )
-    elif limiter == "quota":
-        resource = dimension if dimension == "instances" else noun_of(dimension)
-        allowed = f"the namespace's quota allows {account['fits']}"
-        output.text(f"{result['on_nodes']} on the nodes, but {allowed}: limited by {resource}")
     elif account["fits"] is not None and account["fits"] < result["on_nodes"]:
-        payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
-        resource = noun_of(account["binds"])
+        payer = PAYERS[account["payer"]]
+        resource = "instances" if account["binds"] == "instances" else noun_of(account["binds"])
         output.text(f"{result['on_nodes']} on the nodes, but {payer} allows {account['fits']}: limited by {resource}")
     elif result["binds"] in counted or limiter.startswith(POOL_PREFIX):
         nodes = "nodes that have capacity" if 0 < result["nodes_with_room"] < result["nodes"] else "nodes"

@@ -83,6 +83,8 @@ GAUGES = (
         _DIMENSION,
     ),
     GaugeSpec(CAPACITY + "cluster_counted_nodes", "Nodes included in the totals.", "nodes"),
+    GaugeSpec(CAPACITY + "quota_limit", "A limit of a quota. The first 1000 quotas have series.", _AMOUNT, _CLAIM),
+    GaugeSpec(CAPACITY + "quota_used", "What the namespace uses of that limit.", _AMOUNT, _CLAIM),
     GaugeSpec(CAPACITY + "claims", "Active claims. At most 1000 have series, exceeded ones first.", "claims"),
     GaugeSpec(CAPACITY + "claim_limit", "What the namespace's claim reserves, or its limit.", _AMOUNT, _CLAIM),
     GaugeSpec(CAPACITY + "claim_used", "Capacity charged to the namespace's claim.", _AMOUNT, _CLAIM),

@@ -15,6 +15,7 @@ from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.gauge_columns import SampleCache
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import cluster_config, disk_snapshots, expiries, snapshot_hosts, snapshot_schedules, tasks
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
@@ -23,6 +24,7 @@ from fleet.services.monitoring import guest_troubles, maintenance_troubles, node
 from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
 
 TASKS_MAX = 1000
+QUOTAS_MAX = 1000
 Series = tuple[str, list[str], SupportsFloat | None]
 """Metric name, label values and value. An unknown value (None) is not exported."""
 
@@ -79,6 +81,7 @@ def _series(db: Database) -> Iterator[Series]:
             yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]
     for state, count in fleet.instances.items():
         yield "scheduler_instances", [state], count
+    yield from _quotas(db)
     yield from _troubles(db)
     snapshot_bytes = disk_snapshots.bytes_by_namespace(db)
     for namespace, size_bytes in snapshot_bytes.items():
@@ -104,6 +107,13 @@ def _series(db: Database) -> Iterator[Series]:
             yield "scheduler_operations_overdue_seconds", [group.kind], max(0, group.overdue_seconds)
     for kind, seconds in oldest.items():
         yield "scheduler_operations_oldest_pending_age_seconds", [kind], seconds
+
+
+def _quotas(db: Database) -> Iterator[Series]:
+    for quota in quota_counters.listing(db, QUOTAS_MAX):
+        for dimension, limit in quota.limits.items():
+            yield CAPACITY + "quota_limit", [quota.namespace, dimension], limit
+            yield CAPACITY + "quota_used", [quota.namespace, dimension], quota.used[dimension]
 
 
 def _troubles(db: Database) -> Iterator[Series]:

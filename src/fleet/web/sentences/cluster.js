@@ -32,6 +32,8 @@ export const CLUSTER = {
   "namespace created": () => "The namespace was created",
   "namespace ceilings changed": () => "The ceilings for its new guests were changed",
   "namespace deleted": () => "The namespace was deleted",
+  "namespace quota set": ({ before, after }) => `The quota was set${because(changes(before, after))}`,
+  "namespace quota removed": () => "The quota was removed",
   "key created": keyCreated,
   "key rotated": ({ key, grace_seconds: seconds }) =>
     `The key${named(key)} got a new secret${seconds ? `; the former one works for another ${duration(seconds)}` : ""}`,

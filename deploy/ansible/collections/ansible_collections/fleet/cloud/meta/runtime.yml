@@ -11,3 +11,4 @@ action_groups:
     - namespace
     - node
     - node_info
+    - quota

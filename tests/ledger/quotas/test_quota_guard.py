@@ -1,0 +1,194 @@
+"""What a quota refuses and counts, and that dry runs, counts and remedies agree with it."""
+
+import pytest
+
+from fleet.ledger.apply import apply
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.plan import Plan, Postponed
+from fleet.ledger.records import instances
+from fleet.model.admission import Admitted
+from fleet.model.request import InstanceRequest, Reason
+from fleet.model.resources import Amounts
+from fleet.services.explaining.explain import capacity, explain
+from fleet.services.operations.fork import fork
+from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.wait_queue import WaitQueue
+from tests.support import claim_setup, fleet_setup, fork_setup, gpu_setup, placement_setup, supply_setup
+from tests.support.disk_setup import ARCHIVE, DATA, TwoNodes
+from tests.support.fleet_setup import NAMESPACE
+from tests.support.placement_setup import create, created, refused
+from tests.support.quota_setup import set_quota, used
+from tests.support.reschedule_setup import arrived, choose_destination, chosen, resize, running
+
+SIZE = {"cpus": 2, "memory_mb": 64, "disk_gb": 3, "custom_resources": {"licence": 1}}
+EXCEEDED = "quota_exceeded"
+
+
+@pytest.fixture
+def ctx(db):
+    ctx = placement_setup.context(db)
+    for name in ("n1", "n2"):
+        supply_setup.node(ctx, name, licence=10)
+    yield ctx
+    fleet_setup.assert_exact(db)
+
+
+@pytest.mark.parametrize(
+    ("name", "limit"), [("cpus", 5), ("memory_mb", 128), ("disk_gb", 8), ("instances", 2), ("licence", 2)]
+)
+def test_create_dry_run_and_capacity_agree(db, ctx, name, limit):
+    first = created(ctx, SIZE)
+    set_quota(db, **{name: limit})
+    summary = capacity(ctx, NAMESPACE, InstanceRequest(**SIZE)).summary()
+    assert (summary["fits"], summary["binds"]) == (1, f"quota {name}")
+    created(ctx, SIZE)
+
+    refusal = refused(create(ctx, SIZE))
+
+    dry_run = explain(ctx, NAMESPACE, InstanceRequest(**SIZE))
+    assert dry_run.charged_to["refuses"] == {"code": EXCEEDED, "detail": refusal.detail}
+    assert refusal.code == EXCEEDED
+    fleet_setup.delete(db, first.uuid)
+    created(ctx, SIZE)
+
+
+def test_refusal_has_figures_and_remedies(db, ctx):
+    set_quota(db, cpus=3)
+    created(ctx, SIZE)
+
+    refusal = refused(create(ctx, SIZE))
+
+    assert refusal.detail == "the namespace's quota has no room: cpus (limit 3, used 2, requested 2)"
+    assert [remedy.advice for remedy in refusal.remedies()] == [
+        "Ask for 1 vCPU instead of 2.",
+        "Raise the namespace's quota from 3 to 4 vCPUs.",
+        "Wait until the namespace has given up 1 vCPU.",
+    ]
+
+
+def test_quota_reserves_nothing_and_a_hard_claim_applies_too(db, ctx):
+    ctx = placement_setup.context(db, claim_enforcement="hard")
+    set_quota(db, "other", cpus=10**9)
+    claim_setup.granted(db, NAMESPACE, 2, 1000, 100)
+    set_quota(db, instances=1)
+    created(ctx, SIZE)
+
+    refusal = refused(create(ctx, SIZE))
+
+    assert refusal.code == EXCEEDED
+    assert [change["action"] for change in refusal.remedies()[0].change] == ["raise-quota", "grow-claim"]
+    set_quota(db, instances=2)
+    assert refused(create(ctx, SIZE)).code == "claim_exceeded"
+    assert used(db, "instances") == 1
+
+
+def test_gpus_count_cards_and_slices(db, ctx):
+    set_quota(db, gpus=2)
+    created(ctx, gpu_setup.node_with(db, "g1", "cards", count=4))
+    one_slice = gpu_setup.node_with(db, "g2", "counted slices", count=4)
+    last = created(ctx, one_slice)
+
+    assert refused(create(ctx, one_slice)).code == EXCEEDED
+    fleet_setup.delete(db, last.uuid)
+    assert used(db, "gpus") == 1
+
+
+def test_even_a_forced_fork_is_refused(db, ctx):
+    source = running(ctx, {})
+    set_quota(db, instances=1)
+
+    for force in (False, True):
+        assert refused(fork(ctx, source.uuid, fork_setup.body(), force=force)).code == EXCEEDED
+
+
+def test_quota_below_the_use_stops_only_that_growth(db, ctx):
+    uuid = created(ctx, SIZE, cpus=4, external=True).uuid
+    assert len(set_quota(db, cpus=1, memory_mb=128, licence=2).warnings) == 1
+
+    resize_instance(ctx, uuid, {"cpus": 3, "memory_mb": 128}, resources={"licence": 2})
+
+    assert [used(db, name) for name in ("cpus", "memory_mb", "licence")] == [3, 128, 2]
+    assert refused(resize_instance(ctx, uuid, {"cpus": 4})).code == EXCEEDED
+    assert refused(resize_instance(ctx, uuid, {}, resources={"licence": 3})).code == EXCEEDED
+
+
+@pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE])
+def test_moves_neither_meet_nor_use_the_quota(db, ctx, reason):
+    moving = running(ctx, SIZE).uuid
+    draft = created(ctx, SIZE)
+    set_quota(db, cpus=0, instances=0, licence=0)
+
+    chosen(choose_destination(ctx, moving, reason=reason))
+    assert placement_setup.redirected(db, ctx, draft) not in {None, draft.node}
+
+    assert (used(db, "cpus"), used(db, "licence")) == (4, 2)
+    fleet_setup.assert_exact(db)
+    arrived(db, moving)
+
+
+def test_resize_that_moves_counts_the_larger_size_until_it_ends(db):
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "small", cpus=2)
+    uuid = running(ctx, {"cpus": 2, "memory_mb": 128}).uuid
+    placement_setup.node(db, ctx, "large", cpus=16)
+    set_quota(db, cpus=4)
+
+    assert refused(resize(ctx, uuid, Amounts(5, 64))).code == EXCEEDED
+    assert chosen(resize(ctx, uuid, Amounts(4, 64))).moves
+    assert (used(db, "cpus"), used(db, "memory_mb")) == (4, 128)
+    fleet_setup.assert_exact(db)
+    fleet_setup.abort(db, uuid, "test")
+    assert (used(db, "cpus"), used(db, "memory_mb")) == (2, 128)
+    chosen(resize(ctx, uuid, Amounts(4, 64)))
+    arrived(db, uuid)
+    assert (used(db, "cpus"), used(db, "memory_mb")) == (4, 64)
+
+
+def test_disk_covers_all_pools_and_a_moving_disk_counts_once(db, tmp_path):
+    site = TwoNodes(db, tmp_path)
+    assert set_quota(db, disk_gb=32).used["disk_gb"] == 32
+    with site.client:
+        for dry_run in (True, False):
+            refusal = site.call("POST", "/disks", 403, name="more", size_gb=1, pool="bulk", dry_run=dry_run)
+            assert refusal["code"] == EXCEEDED
+        site.call("PATCH", "/disks/data", 403, size_gb=11)
+        site.call("POST", "/disks/root/move", 200, pool="bulk", dry_run=True)
+        site.call("POST", "/disks/root/move", pool="bulk")
+        assert used(db, "disk_gb") == 32
+        site.ends_with(DATA, ARCHIVE)
+        site.call("DELETE", "/disks/archive")
+        site.ends_with(DATA)
+    assert used(db, "disk_gb") == 12
+
+
+def test_waiting_create_meets_the_quota_at_its_admission(db):
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "full", cpus=1)
+    set_quota(db, instances=2)
+    created(ctx)
+    waiting = [created(ctx, wait_for_capacity_seconds=600).uuid for _ in range(2)]
+    placement_setup.node(db, ctx, "new")
+
+    WaitQueue(ctx).advance()
+
+    assert sorted(instances.get(db, uuid).state for uuid in waiting) == ["creating", "pending"]
+
+
+def test_found_domain_is_counted_above_the_quota(db):
+    found = fleet_setup.ask(fleet_setup.node(db, cpus=8), cpus=2)
+    set_quota(db, cpus=0)
+
+    assert observed_domains.record(db, found.placed(), Plan(instance=fleet_setup.new(found)))
+    assert used(db, "cpus") == 2
+
+
+def test_batch_goes_on_without_the_creates_above_their_quota(db):
+    node_id = fleet_setup.node(db, cpus=8)
+    set_quota(db, instances=1)
+    set_quota(db, "other", instances=2)
+    asks = [fleet_setup.ask(node_id, namespace=name) for name in (NAMESPACE, NAMESPACE, "other", "other")]
+
+    outcomes = apply(db, [fleet_setup.plan_of(ask) for ask in asks])
+
+    assert list(map(type, outcomes)) == [Admitted, Postponed, Admitted, Admitted]
+    fleet_setup.assert_exact(db)
