@@ -65,7 +65,7 @@ LISTS: dict[str, dict[str, list[Any]]] = {
     "/auth/namespaces": {"cursor": ["ns-900"]},
     "/auth/namespaces/{namespace}/keys": {"cursor": ["key-900"]},
     "/auth/namespaces/{namespace}/claims": {"cursor": [OLD_POSITION]},
-    "/quotas": {"cursor": ["m"]},
+    "/quotas": {"cursor": ["ns-900"]},
     "/admin/claims": {"cursor": [OLD_POSITION]},
     "/admin/load": {"cursor": ["node-900"], "seconds": [600], "node": [NODE]},
     "/instances/{uuid}/events": {**EVENTS, "stages": [False]},
