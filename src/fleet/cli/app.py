@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),
     "snapshot": ("cli.commands.snapshot:app", "Keep copies of instances' disks on the control plane."),
     "image": ("cli.commands.image:app", "Manage the images that instances boot from."),
+    "network": ("cli.commands.network:app", "Manage who may join a network, and which addresses guests get."),
     "storage": ("cli.commands.storage:app", "Find and purge leftover disks and files (admin only)."),
     "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),

@@ -25,6 +25,10 @@ def snapshots(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/snapshots", with_namespace="/" in incomplete)
 
 
+def networks(ctx: typer.Context, incomplete: str) -> list[str]:
+    return _names(ctx, "/networks")
+
+
 def pools(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/storage-pools")
 

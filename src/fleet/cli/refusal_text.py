@@ -33,6 +33,7 @@ FLAGS: Final = {
     "disk_iops": "--disk-iops",
     "disk_rate_mb": "--disk-rate (MiB/s)",
     "network_rate_mb": "--network-rate (MiB/s)",
+    "node_network": "--on",
     "dedicated": "--dedicated",
     "max_cpus": "--max-cpus",
     "max_memory_mb": "--max-memory (MiB)",
@@ -46,7 +47,7 @@ FLAGS: Final = {
     **{field: f"--{option.replace('_', '-')}" for option, field in API_NAMES.items() if field.endswith("_seconds")},
 }
 _OTHER_FIELD: Final = re.compile(r"(?<= )(?:max_cpus|max_memory_mb|huge_pages_mb)\b")  # in a conflict of two fields
-LISTABLE: Final = {"namespace", "node", "instance", "image", "snapshot", "decision", "operation"}
+LISTABLE: Final = {"namespace", "node", "instance", "image", "network", "snapshot", "decision", "operation"}
 REFUSALS: Final = (ApiError, UnexpectedResponse, WaitError)
 """The client's errors that `reworded` takes."""
 

@@ -7,6 +7,7 @@ from fleet.client.instances import Instances, Operations
 from fleet.client.leftovers import Leftovers
 from fleet.client.maintenance import Maintenances
 from fleet.client.namespaces import Claims, Keys, Namespaces
+from fleet.client.networks import Networks
 from fleet.client.nodes import Nodes, Tasks
 from fleet.client.quotas import Quotas
 from fleet.client.records import Status
@@ -38,6 +39,10 @@ class Client(Session):
     @property
     def snapshots(self) -> Snapshots:
         return Snapshots(self)
+
+    @property
+    def networks(self) -> Networks:
+        return Networks(self)
 
     @property
     def leftovers(self) -> Leftovers:

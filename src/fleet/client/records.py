@@ -161,6 +161,36 @@ class Explanation(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Network(Record):
+    """Without `namespaces`, all can join. Without a `range`, the numbers of addresses are None."""
+
+    name: str
+    node_network: str
+    subnet: str | None
+    gateway: str | None
+    dns: list[str]
+    range: str | None
+    namespaces: list[str]
+    filter: bool
+    addresses_total: int | None
+    addresses_used: int | None
+    addresses_free: int | None
+    created_at: datetime
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class NetworkInterface(Record):
+    instance_uuid: str
+    name: str
+    namespace: str
+    state: str
+    addresses: list[str]
+    automatic: bool
+    filtered: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class ConsoleText(Record):
     content: str
     next_offset: int

@@ -16,13 +16,15 @@ from fleet.terraform.data_sources import DATA_SOURCES, FleetDataSource
 from fleet.terraform.image import ImageResource
 from fleet.terraform.installation import SOURCE
 from fleet.terraform.instance import InstanceResource
+from fleet.terraform.network import NetworkResource
 from fleet.terraform.problems import report
 from fleet.terraform.quota import QuotaResource
 from fleet.terraform.resource import FleetResource
 
 PREFIX = "fleet_"
 RESOURCES: Mapping[str, type[FleetResource]] = {
-    PREFIX + kind.NAME: kind for kind in (InstanceResource, ImageResource, ClaimResource, QuotaResource)
+    PREFIX + kind.NAME: kind
+    for kind in (InstanceResource, ImageResource, NetworkResource, ClaimResource, QuotaResource)
 }
 
 

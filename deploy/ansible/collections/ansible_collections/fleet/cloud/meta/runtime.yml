@@ -9,6 +9,7 @@ action_groups:
     - instance_info
     - key
     - namespace
+    - network
     - node
     - node_info
     - quota

@@ -1,0 +1,86 @@
+"""`client.networks`."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from typing import Any, TypedDict, Unpack
+
+from fleet.client.errors import NotFound
+from fleet.client.records import Network, NetworkInterface
+from fleet.client.routes import segment
+from fleet.client.session import Session
+
+
+class NetworkSettings(TypedDict, total=False):
+    """`range` is `FIRST-LAST`. None or an empty list removes a setting; without `namespaces`, all can join."""
+
+    subnet: str | None
+    gateway: str | None
+    dns: list[str]
+    range: str | None
+    namespaces: list[str]
+    filter: bool
+
+
+class Networks:
+    """Only the admin changes networks. A tenant sees those that it may join."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(self, name: str, *, node_network: str, **settings: Unpack[NetworkSettings]) -> Network:
+        body = {"name": name, "node_network": node_network, **settings}
+        return Network.of(self._session.request("POST", "/networks", body))
+
+    def get(self, name: str) -> Network:
+        return Network.of(self._session.get(_path(name)))
+
+    def find(self, name: str) -> Network | None:
+        try:
+            return self.get(name)
+        except NotFound:
+            return None
+
+    def update(self, name: str, **changes: Unpack[NetworkSettings]) -> Network:
+        """Settings that are left out keep their values."""
+        return Network.of(self._session.request("PATCH", _path(name), changes))
+
+    def delete(self, name: str) -> None:
+        self._session.request("DELETE", _path(name))
+
+    def interfaces(self, name: str, *, filtered: bool | None = None) -> Iterator[NetworkInterface]:
+        """A tenant gets only those of its own instances."""
+        return map(NetworkInterface.of, self._session.iterate(f"{_path(name)}/interfaces", filtered=filtered))
+
+    def node_networks(self) -> dict[str, str]:
+        """Return the node network of each network. An instance takes either name, and shows the node network's."""
+        try:
+            return {network.name: network.node_network for network in self.list()}
+        except NotFound:  # compat(0.3.0): its API has no networks
+            return {}
+
+    def list(self) -> list[Network]:
+        return [Network.of(document) for document in self._session.iterate("/networks")]
+
+
+def meaning_of(setting: str, value: Any) -> Any:
+    """Return a value that is equal for all spellings of a setting. The API reports one that is invalid."""
+    if not value:
+        return None
+    with suppress(ValueError):
+        match setting:
+            case "subnet":
+                return ip_network(value)
+            case "gateway":
+                return ip_address(value)
+            case "dns":
+                return list(dict.fromkeys(map(ip_address, value)))
+            case "range":
+                return [ip_address(end.strip()) for end in value.split("-")]
+            case "namespaces":
+                return set(value)
+    return value
+
+
+def _path(name: str) -> str:
+    return f"/networks/{segment(name)}"
