@@ -30,9 +30,9 @@ def endpoint_of(instance: Mapping[str, Any]) -> GuestEndpoint | None:
 
     Each text is checked here, because it becomes an argument of ssh.
     """
-    by_network = instance.get("fixed_addresses") or {}
-    in_order = [by_network[name] for name in instance.get("networks") or by_network if name in by_network]
-    given = valid_addresses(address.partition("/")[0] for fixed in in_order for address in fixed["addresses"])
+    from fleet.client import Instance  # completion loads this module
+
+    given = Instance.of(instance).given_addresses
     if given:
         return GuestEndpoint(given[0])
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))

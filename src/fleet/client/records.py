@@ -3,6 +3,7 @@
 States are plain strings, so that a later release can add one.
 """
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from ipaddress import ip_address
@@ -120,11 +121,21 @@ class Instance(Record):
     updated_at: datetime
 
     @property
+    def given_addresses(self) -> list[str]:
+        """Its automatic and fixed addresses, in the order of its interfaces."""
+        return _addresses_of(self.interfaces or self.fixed_addresses.values())  # compat(0.3.0): it has no `interfaces`
+
+    @property
     def known_addresses(self) -> list[str]:
-        """The addresses that its node has seen, or else its fixed ones."""
-        networks = self.fixed_addresses.values()
-        fixed = [address.partition("/")[0] for network in networks for address in network["addresses"]]
-        return list(filter(_is_address, self.addresses or fixed))
+        """Its automatic addresses; then those that its node has seen, or else its fixed ones."""
+        automatic = _addresses_of(interface for interface in self.interfaces if interface["automatic"])
+        others = filter(_is_address, self.addresses or self.given_addresses)
+        return list(dict.fromkeys([*automatic, *others]))
+
+
+def _addresses_of(interfaces: Iterable[Mapping[str, Any]]) -> list[str]:
+    addresses = (address.partition("/")[0] for interface in interfaces for address in interface["addresses"])
+    return list(filter(_is_address, addresses))
 
 
 def _is_address(text: str) -> bool:

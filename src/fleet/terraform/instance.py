@@ -52,7 +52,7 @@ class InstanceResource(FleetResource):
         output("id", TEXT, "The uuid"),
         output("state", TEXT, "Such as `running`, `stopped` or `lost`"),
         output("node", TEXT, "The node that it is on"),
-        output("addresses", TEXTS, "The addresses that its node has seen, or else its fixed ones"),
+        output("addresses", TEXTS, "The automatic ones; then those that its node has seen, or else its fixed ones"),
         output("mac_addresses", TEXTS, "Of its interfaces, in order"),
         output("ports", TEXT_MAP, "Forwarded ports, such as `22`: `127.0.0.1:40001`"),
         output("unrecorded", TEXTS, "The arguments that fleet did not know at the import; they plan no change"),

@@ -83,6 +83,14 @@ def test_answer_of_another_program_is_refused(document):
         Instance.of(document)
 
 
+def test_automatic_address_comes_before_what_the_guest_reports():
+    automatic = {"addresses": ["192.0.2.7/24"], "automatic": True}
+
+    for reported in (["192.0.2.9"], ["192.0.2.9", "192.0.2.7"]):
+        instance = Instance.of({"interfaces": [automatic], "addresses": reported})
+        assert instance.known_addresses == ["192.0.2.7", "192.0.2.9"]
+
+
 def test_new_key_is_not_in_its_repr():
     key = NewKey.of({"name": "ci", "key": "hush"})
 

@@ -35,7 +35,7 @@ class NetworkOptions:
     address_range: Annotated[
         str | None, Option("--range", metavar="FIRST-LAST", help="The addresses that fleet gives to guests")
     ] = None
-    namespace: Annotated[list[str] | None, Option(help="Only these can join it; repeatable")] = None
+    namespace: Annotated[list[str] | None, Option(metavar="NAME", help="Only these can join it; repeatable")] = None
     filters: Annotated[
         bool | None,
         Option(

@@ -52,7 +52,7 @@ def ssh(
     instance: Annotated[str, Argument(help="[USER@][NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)],
     options: SshOptions,
     command: Annotated[list[str] | None, Argument(help="After --: run this in place of a shell")] = None,
-    dry_run: Annotated[bool, Option("--dry-run", help="Only print the ssh command")] = False,
+    only_print: Annotated[bool, Option("--print", help="Only print the ssh command")] = False,
 ) -> None:
     """Log in to a guest with your ssh, by default as root. The exit status is that of ssh."""
     user, _, reference = instance.rpartition("@")
@@ -73,7 +73,7 @@ def ssh(
     if endpoint.forwarded_port:
         words += ["-p", endpoint.forwarded_port]
     words += ["-l", user or "root", "--", endpoint.address, *(command or ())]
-    if not dry_run:
+    if not only_print:
         _become(words)
     elif cli.output.is_json:
         cli.output.json({"command": words})

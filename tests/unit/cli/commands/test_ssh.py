@@ -13,10 +13,7 @@ UUID = "6b7e0000-0000-4000-8000-000000000001"
 WEB = {"uuid": UUID, "name": "web", "namespace": "shop", "state": "running", "node": "secret", "external": False}
 REPORTED = {"addresses": ["198.51.100.9"]}
 FORWARDED = {"addresses": ["127.0.0.1"], "ports": {"22": "127.0.0.1:40001"}}
-GIVEN = {
-    "networks": ["prod", "back"],
-    "fixed_addresses": {"back": {"addresses": ["192.0.2.7/24"]}, "prod": {"addresses": ["2001:db8::7/64"]}},
-}
+GIVEN = {"interfaces": [{"addresses": addresses} for addresses in ([], ["2001:db8::7/64"], ["192.0.2.7/24"])]}
 
 
 @pytest.fixture
@@ -51,7 +48,7 @@ def settings_of(printed):
     ],
 )
 def test_it_prefers_the_given_address_and_neither_jumps_nor_names_the_node(fleet, fields, host, port):
-    _, out, err = fleet(fields, "ssh web --dry-run --json")
+    _, out, err = fleet(fields, "ssh web --print --json")
 
     settings = settings_of(out)
     assert [settings[name] for name in ("hostname", "port", "user", "hostkeyalias")] == [host, port, "root", UUID]
@@ -62,7 +59,7 @@ def test_it_prefers_the_given_address_and_neither_jumps_nor_names_the_node(fleet
 
 @pytest.mark.system
 def test_options_reach_ssh_and_the_command_is_no_option(fleet):
-    _, out, err = fleet(FORWARDED, "ssh ann@web --via me@gate -o HostKeyAlias=own --dry-run --json -- -A --csv")
+    _, out, err = fleet(FORWARDED, "ssh ann@web --via me@gate -o HostKeyAlias=own --print --json -- -A --csv")
 
     settings = settings_of(out)
     assert [settings[name] for name in ("user", "proxyjump", "hostkeyalias")] == ["ann", "me@gate", "own"]
@@ -79,7 +76,7 @@ def test_options_reach_ssh_and_the_command_is_no_option(fleet):
     ],
 )
 def test_it_says_why_it_cannot_log_in(fleet, fields, problem):
-    code, out, err = fleet(fields, "ssh web --dry-run")
+    code, out, err = fleet(fields, "ssh web --print")
 
     assert (code, out) == (1, "")
     assert problem in err
