@@ -1,8 +1,9 @@
 """The image `tiny`: the distribution's cloud kernel and an initramfs of busybox and dropbear.
 
-It boots in 96 MiB and prints `FLEET-UP`. It reads a cloud-init NoCloud seed, takes addresses by DHCP and serves SSH on
-port 22 and a page on port 80. The ACPI power button turns it off. The root disk is formatted if it is empty and is
-mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as `/dev/disk/by-id/virtio-NAME`.
+It boots in 96 MiB and prints `FLEET-UP`. It reads a cloud-init NoCloud seed, takes its addresses from there or by DHCP,
+and serves SSH on port 22 and a page on port 80. The ACPI power button turns it off. The root disk is formatted if it is
+empty and is mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as
+`/dev/disk/by-id/virtio-NAME`.
 
 The serial port has a root shell, and `service ssh stop|start` switches the SSH server. User data that starts with `#!`
 runs at each boot until it has once reached its end.
@@ -100,10 +101,70 @@ echo online >/sys/devices/system/memory/auto_online_blocks
 
 ip link set lo up
 for interface in $(cd /sys/class/net && ls -d eth*); do
-  ip link set "$interface" up
-  udhcpc -f -S -i "$interface" -s /etc/lease -x "hostname:$name" -A 3 >/dev/null 2>&1 &
+  /etc/connect "$interface" "$name"
 done
 exec /bin/init
+"""
+# Reads `network-config` only in the layout that fleet writes: one value on each line, and `match` first.
+CONNECT: Final = r"""#!/bin/sh
+interface=$1
+read -r own_mac <"/sys/class/net/$interface/address"
+ip link set "$interface" up
+
+add_default_route() { ip "$1" route add default via "$gateway" dev "$interface" metric "$value"; }
+add_route() {
+  case $destination in
+  0.0.0.0/0) family=-4 ;;
+  ::/0) family=-6 ;;
+  *) return ;;
+  esac
+  add_default_route $family 2>/dev/null && return
+  # The gateway is outside the subnet.
+  ip $family route add "$gateway" dev "$interface" metric "$value"
+  add_default_route $family
+}
+
+uses_dhcp=true
+addresses=
+domains=
+export route_metric=0
+[ ! -f /seed/network-config ] || while IFS= read -r line; do
+  value=${line##* }
+  value=${value//\'/}
+  case $line in "      macaddress: "*) mac=$value ;; esac
+  [ "$mac" = "$own_mac" ] || continue
+  case $line in
+  "    dhcp4: "*) uses_dhcp=$value ;;
+  "      route-metric: "*) route_metric=$value ;;
+  "    mtu: "*) ip link set "$interface" mtu "$value" ;;
+  "    - to: "*) destination=$value ;;
+  "      via: "*) gateway=$value ;;
+  "      metric: "*) add_route ;;
+  "    - "*) ip addr add "$value" dev "$interface" && addresses="$addresses ${value%/*}" ;;
+  "      addresses:") dns_list=servers ;;
+  "      search:") dns_list=domains ;;
+  "      - "*)
+    if [ $dns_list = servers ]; then echo "nameserver $value" >>/etc/resolv.conf; else domains="$domains $value"; fi
+    ;;
+  esac
+done </seed/network-config
+
+[ -z "$domains" ] || echo "search$domains" >>/etc/resolv.conf
+if [ -n "$addresses" ]; then
+  /etc/announce "$interface" $addresses &
+fi
+if [ "$uses_dhcp" = true ]; then
+  udhcpc -f -S -i "$interface" -s /etc/lease -x "hostname:$2" -A 3 >/dev/null 2>&1 &
+fi
+"""
+ANNOUNCE: Final = r"""#!/bin/sh
+interface=$1
+shift
+listens() { netstat -ltn | grep -q ":$1 "; }
+# An address can be there before init has started the servers, and clients connect as soon as they see its line.
+until listens 80; do sleep 0.1; done
+until listens 22 || [ -e /run/ssh-stopped ]; do sleep 0.1; done
+for address in "$@"; do echo "$interface has the address $address"; done >/dev/ttyS0
 """
 HOTPLUG: Final = r"""#!/bin/sh
 case "$ACTION $SUBSYSTEM $DEVTYPE" in
@@ -120,18 +181,15 @@ case "$ACTION $SUBSYSTEM $DEVTYPE" in
 esac
 """
 LEASE: Final = r"""#!/bin/sh
-listens() { netstat -ltn | grep -q ":$1 "; }
 case $1 in
 deconfig) ip -4 addr flush dev "$interface" ;;
 bound | renew)
   ip addr replace "$ip/$mask" dev "$interface"
-  for gateway in $router; do ip route replace default via "$gateway" dev "$interface"; break; done
-  for server in $dns; do echo "nameserver $server"; done >/etc/resolv.conf
-  [ "$1" = bound ] || exit 0
-  # The lease can arrive before init has started the servers, and clients connect as soon as they see the line below.
-  until listens 80; do sleep 0.1; done
-  until listens 22 || [ -e /run/ssh-stopped ]; do sleep 0.1; done
-  echo "$interface has the address $ip" >/dev/ttyS0
+  [ -z "$router" ] || ip route replace default via "${router%% *}" dev "$interface" metric "$route_metric"
+  for server in $dns; do
+    grep -qsxF "nameserver $server" /etc/resolv.conf || echo "nameserver $server" >>/etc/resolv.conf
+  done
+  [ "$1" != bound ] || /etc/announce "$interface" "$ip"
   ;;
 esac
 """
@@ -192,6 +250,8 @@ def build(kernel: Path, root: Path, target: Path) -> None:
     files: dict[str, tuple[int, bytes]] = {
         "init": (0o755, INIT.encode()),
         "etc/hotplug": (0o755, HOTPLUG.encode()),
+        "etc/connect": (0o755, CONNECT.encode()),
+        "etc/announce": (0o755, ANNOUNCE.encode()),
         "etc/lease": (0o755, LEASE.encode()),
         "etc/run-user-data": (0o755, RUN_USER_DATA.encode()),
         "etc/ssh-server": (0o755, SSH_SERVER.encode()),

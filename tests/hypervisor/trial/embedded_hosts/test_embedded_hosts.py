@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
+from fleet.model.interfaces import Interface
 from fleet.trial.embedded_hosts import machine, packages
 from fleet.trial.embedded_hosts.nodes import check_folders
 from fleet.trial.embedded_hosts.packages import CannotRunHosts, check_machine, fetch
@@ -115,6 +116,60 @@ def test_guest_boots_with_its_seed_and_stops_at_power_button(
     libvirt_host.run(["virsh", "shutdown", "tiny"])
 
     wait_until(lambda: "tiny" not in libvirt_host.run(["virsh", "list", "--name"]).stdout, BOOT_SECONDS_MAX)
+
+
+def test_tiny_applies_fixed_addresses_to_the_interface_with_their_mac(
+    libvirt_host: LibvirtHost, tiny_image: TinyImage, tmp_path: Path
+) -> None:
+    fixed = Interface(
+        mac="52:54:00:00:00:01",  # YAML puts this one in quotes
+        addresses=("198.51.100.7/24", "2001:db8::7/64"),
+        gateways=("203.0.113.1", "2001:db8::1"),
+        dns=("198.51.100.53",),
+        search=("a.example", "b.example"),
+    )
+    leased = Interface(mac="52:54:00:12:34:56")
+    script = """#!/bin/sh
+    until grep -q 10.0.2.3 /etc/resolv.conf; do sleep 0.1; done
+    ip -o address; ip route; ip -6 route; cat /etc/resolv.conf; echo clients: $(pidof udhcpc | wc -w)
+    """
+    disk = seed(
+        uuid=UUID,
+        name="db",
+        ssh_keys=[],
+        user_data=script,
+        mac_addresses=[fixed.mac, leased.mac],
+        interfaces=[fixed, leased],
+        gateway_routes=True,
+    )
+    (tmp_path / "seed.iso").write_bytes(disk)
+    libvirt_host.run(["qemu-img", "create", "-q", "-f", "qcow2", tmp_path / "disk.qcow2", "1G"])
+    # The guest finds this card second, while the seed lists it first.
+    card = f"<interface type='user'><mac address='{fixed.mac}'/><model type='virtio'/></interface>"
+    domain = TINY_GUEST.format(uuid=UUID, image=tiny_image, folder=tmp_path, ssh=free_port(), http=free_port())
+    domain = domain.replace("addr=0x1e", f"addr=0x1e,mac={leased.mac}")
+    (tmp_path / "guest.xml").write_text(domain.replace("<devices>", f"<devices>{card}"))
+    console = tmp_path / "console.log"
+
+    libvirt_host.run(["virsh", "create", tmp_path / "guest.xml"])
+    try:
+        wait_until(lambda: "the user data ended" in console.read_text(), BOOT_SECONDS_MAX)
+        wait_until(lambda: "has the address 2001:db8::7" in console.read_text(), BOOT_SECONDS_MAX)
+    finally:
+        libvirt_host.run(["virsh", "destroy", "tiny"])
+
+    shown = " ".join(console.read_text().split())
+    for expected in (
+        "eth1 inet 198.51.100.7/24",
+        "eth1 inet6 2001:db8::7/64",
+        "default via 203.0.113.1 dev eth1 metric 100",
+        "default via 2001:db8::1 dev eth1 metric 100",
+        "default via 10.0.2.2 dev eth0 metric 200",
+        "nameserver 198.51.100.53",
+        "search a.example b.example",
+        "clients: 1",
+    ):
+        assert expected in shown
 
 
 @pytest.mark.soak
