@@ -31,6 +31,7 @@ WITHHELD = re.compile(r"/console|/snapshots/.*/disk|/images/files/|/snapshot/{pa
 ONLY_COMPUTES = re.compile(r"POST (/sf)?/auth|POST /placements/explain|POST /admin/ledger/verify")
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=64"}
 DRY_RUNS = [
+    ("POST", "/instances/batch", {"instance": SMALL, "count": 2}),
     ("PATCH", "/instances/web", {"name": "db", "tags": {"role": "db"}, "protected": True}),
     ("POST", "/instances/web/migrate", {}),
     ("POST", "/nodes/n1/drain", {}),

@@ -91,7 +91,7 @@ class Cluster:
 
     def request(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request as a caller does: again after a lost or temporary answer."""
-        key = str(uuid4()) if path.endswith(("/instances", "/fork", "/snapshots")) else ""
+        key = str(uuid4()) if path.endswith(("/instances", "/batch", "/fork", "/snapshots")) else ""
         answers: list[Answer] = []
 
         def answered() -> bool:

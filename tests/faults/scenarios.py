@@ -21,7 +21,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.support.attempts import worker_of
-from tests.support.fleet_setup import execute
+from tests.support.fleet_setup import charged_to, execute
 from tests.support.update_setup import history
 
 SMALL: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "image": IMAGE}
@@ -92,6 +92,22 @@ class Create(Scenario):
     def check(self, *, done: bool) -> None:
         self.home = self.rig.instance(self.uuid).node or ""  # a failed attempt may redirect it
         super().check(done=done)
+
+
+class CreateGroup(Scenario):
+    def prepare(self) -> None:
+        pass
+
+    def request(self) -> None:
+        self.members = self.post("/instances/batch", instance=SMALL | {"name": "guest"}, count=2, apart="node")[
+            "instances"
+        ]
+
+    def check(self, *, done: bool) -> None:
+        assert {member["node"] for member in self.members} == {SOURCE, DESTINATION}
+        assert charged_to(self.rig.db).keys() == {member["uuid"] for member in self.members}
+        for member in self.members:
+            self.expect(member["uuid"], "running", member["node"])
 
 
 class Migrate(Scenario):

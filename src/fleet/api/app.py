@@ -39,6 +39,7 @@ from fleet.api.routers import (
     guest_load,
     health,
     images,
+    instance_groups,
     instances,
     leftovers,
     load,
@@ -80,6 +81,7 @@ THREADS: Final = 8
 _ROUTERS: Final = (
     node_calls,
     instances,
+    instance_groups,
     data_disks,
     placements,
     nodes,
@@ -136,6 +138,7 @@ def create_app(
     app.state.status_reader = StatusReader(context, expiring.of_api(context.settings.node_name, certificate_expiry))
     app.state.explain_quota = ExplainQuota()
     app.state.whole_list_quota = ExplainQuota("whole lists")
+    app.state.group_quota = ExplainQuota("groups that were refused", threads=2, counts_only_refusals=True)
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
     return app

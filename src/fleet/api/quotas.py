@@ -25,9 +25,10 @@ CONSOLES_OF_NAMESPACE_MAX: Final = 16
 class ExplainQuota:
     """Runs one explanation, count or dry run at a time, and gives each namespace a token bucket of processor time."""
 
-    def __init__(self, requests: str = "explanations") -> None:
+    def __init__(self, requests: str = "explanations", *, threads: int = 1, counts_only_refusals: bool = False) -> None:
         self._requests = requests  # what a refusal calls them
-        self._thread = CapacityLimiter(1)
+        self._thread = CapacityLimiter(threads)
+        self._counts_only_refusals = counts_only_refusals
         self._refilled_at: dict[str, float] = {}  # by namespace: when its bucket will be full again
         self._turns = LimitPerKey(1)
 
@@ -41,10 +42,14 @@ class ExplainQuota:
             if wait > 0:
                 detail = f"this namespace asked for too many {self._requests}; try again in {wait} seconds"
                 raise RateLimited(detail, retry_after_seconds=wait)
+            is_counted = not self._counts_only_refusals
             try:
-                return work()
+                response = work()
+                is_counted = is_counted or response.status_code >= 400
+                return response
             finally:
-                self._refilled_at[namespace] = refilled_at + (time.thread_time() - began) / EXPLAIN_CPU_SHARE
+                if is_counted:
+                    self._refilled_at[namespace] = refilled_at + (time.thread_time() - began) / EXPLAIN_CPU_SHARE
 
         async with self._turns.hold(namespace):  # so that namespaces take turns at the thread
             return await run_sync(metered, limiter=self._thread)

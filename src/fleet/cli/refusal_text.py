@@ -21,6 +21,9 @@ FLAGS: Final = {
     "strategies": "--strategies",
     "settings": "--set",
     "limit": "--limit",
+    "count": "--count",
+    "apart": "--apart",
+    "make_room": "--make-room",
     "without_nodes": "--without-node",
     "grace_seconds": "--grace",
     "max_moves": "--max-moves",
@@ -78,13 +81,13 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     elif code == "invalid_request":
         flags = FLAGS | {name: f"--{name.replace('_', '-')}" for name in parse_qs(query)}
         for error in document.get("errors") or []:
-            field = error["field"]
+            field = error["field"].removeprefix("instance.")  # a group has the request of a member there
             original = error["message"].removeprefix(f"{field}: ")  # a placement stage names the field itself
             problem = _OTHER_FIELD.sub(lambda name: FLAGS[name[0]].removesuffix(" (MiB)"), original)
             if field in flags and field.endswith("_seconds"):
                 problem = re.sub(r"(?<!\S)-?\d+(?![^\s,])", lambda number: format_duration(int(number[0])), problem)
             flag = flags.get(field) or flags.get(field.partition("[")[0], field)  # an item has the flag of its list
-            message = message.replace(f"{field}: {original}", f"{flag}: {problem}")
+            message = message.replace(f"{error['field']}: {original}", f"{flag}: {problem}")
     elif code == "ambiguous_name":
         line = "{uuid} is {state} on {node}, in namespace {namespace}"
         hints = [line.format_map(instance) for instance in document["instances"]]

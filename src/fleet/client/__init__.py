@@ -37,7 +37,7 @@ from fleet.client.response import Response
 
 if TYPE_CHECKING:
     from fleet.client.client import Client
-    from fleet.client.instances import Accepted, DiskChange, InstanceChanges, InstanceFields
+    from fleet.client.instances import Accepted, AcceptedGroup, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
         Block,
         Ceilings,
@@ -84,6 +84,7 @@ else:
 
 __all__ = [
     "Accepted",
+    "AcceptedGroup",
     "AddressTaken",
     "AmbiguousName",
     "ApiError",

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Required, TypedDict, Unpack
 
 from fleet.client import waiting
-from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse
+from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse, WaitError, WaitFailed
 from fleet.client.events import EventSearch, events_of
 from fleet.client.records import ConsoleText, Event, Explanation, Instance, LoadHistory, Operation, Top, UpdatedInstance
 from fleet.client.routes import segment, without_none
@@ -128,6 +128,42 @@ class DiskChange(Accepted):
         return self.operation_id is not None and Operations(self._session).get(self.operation_id).step == "next_start"
 
 
+class AcceptedGroup:
+    """The instances of a group, by name. With `apart`, `tag` is the tag that they all have, as `KEY=VALUE`."""
+
+    def __init__(self, session: Session, answer: Any, timeout: float) -> None:
+        if not isinstance(answer, dict) or "instances" not in answer:
+            raise UnexpectedResponse("the answer is not that of fleet: it names no instances")
+        self.raw: dict[str, Any] = answer
+        self.members = {member["name"]: Accepted(session, member, member["name"]) for member in answer["instances"]}
+        self.tag: str | None = answer["tag"]
+        self.warnings: list[str] = answer["warnings"]
+        self._timeout = timeout
+
+    def __repr__(self) -> str:
+        return f"AcceptedGroup(members={list(self.members)!r}, tag={self.tag!r})"
+
+    def wait(self, timeout: float | None = None) -> list[Instance]:
+        """Wait for all members, even if one fails. They share the timeout.
+
+        Raises `WaitFailed` if any has failed, or else `WaitTimeout`. Its `last` has the error of each, by name.
+        """
+        deadline = time.monotonic() + (self._timeout if timeout is None else timeout)
+        running = []
+        errors: dict[str, WaitError] = {}
+        for name, member in self.members.items():
+            try:
+                running.append(member.wait(max(0.0, deadline - time.monotonic())))
+            except WaitError as error:
+                errors[name] = error
+        if not errors:
+            return running
+        failed = [error for error in errors.values() if isinstance(error, WaitFailed)]
+        first = failed[0] if failed else next(iter(errors.values()))
+        message = f"not ready: {', '.join(errors)}; {len(running)} of {len(self.members)} are running"
+        raise type(first)(message, *(error.message for error in failed), uuid=first.uuid, last=errors)
+
+
 class Instances:
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -137,6 +173,31 @@ class Instances:
         answer = self._place("/instances", without_none(name=name, **fields), idempotency_key)
         timeout = DISK_WAIT_SECONDS if fields.get("snapshot") or fields.get("make_room") else WAIT_SECONDS
         return Accepted(self._session, answer, name, timeout + (fields.get("wait_for_capacity_seconds") or 0))
+
+    def create_group(
+        self,
+        name: str,
+        count: int,
+        *,
+        apart: str | None = None,
+        idempotency_key: str | None = None,
+        **fields: Unpack[InstanceFields],
+    ) -> AcceptedGroup:
+        """Reserve capacity for `NAME-1` to `NAME-COUNT`, or for none. `apart` is `node`, or the key of a label.
+
+        In a refusal, `problem["fits"]` says how many would fit.
+        """
+        body = without_none(instance=without_none(name=name, **fields), count=count, apart=apart)
+        answer = self._session.request("POST", "/instances/batch", body, idempotency_key=idempotency_key)
+        return AcceptedGroup(self._session, answer, DISK_WAIT_SECONDS if fields.get("snapshot") else WAIT_SECONDS)
+
+    def preview_group(
+        self, name: str, count: int, *, apart: str | None = None, **fields: Unpack[InstanceFields]
+    ) -> dict[str, str | None]:
+        """Return a possible node for each member, or None if nodes are hidden. Raises what `create_group` would."""
+        body = without_none(instance=without_none(name=name, **fields), count=count, apart=apart, dry_run=True)
+        answer = self._session.request("POST", "/instances/batch", body)
+        return {member["name"]: member["node"] for member in answer["instances"]}
 
     def explain(self, name: str = "instance", **fields: Unpack[InstanceFields]) -> Explanation:
         """Say where `create` would place it, and change nothing. A refusal is a result too."""

@@ -18,7 +18,7 @@ from urllib.parse import quote, urlencode
 from fleet.client.errors import InvalidArgument
 
 KEYED: Final = re.compile(
-    r"/instances(/[^/]+/(disks|fork|snapshots))?"
+    r"/instances(/batch|/[^/]+/(disks|fork|snapshots))?"
     r"|/images"
     r"|/nodes(/[^/]+/token)?"
     r"|/auth/namespaces(/[^/]+/(claims|keys|keys/[^/]+/rotate))?"

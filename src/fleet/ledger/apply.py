@@ -10,7 +10,15 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger import plan_rows
 from fleet.ledger.capacity import admission, charges, group_admission, moves, refusal, release, resize_charge
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.driver_errors import Trouble, classify, in_words, redact
+from fleet.ledger.db.driver_errors import (
+    LOCK_WAIT_TIMEOUT,
+    STATEMENT_TIMEOUT,
+    Trouble,
+    classify,
+    error_number,
+    in_words,
+    redact,
+)
 from fleet.ledger.db.statements import Batch
 from fleet.ledger.plan import (
     AbortMove,
@@ -77,6 +85,28 @@ def apply_group(db: Database, plans: Sequence[Plan], task_changes: Sequence[task
         return db.unit(work, on_lost=read_back)
     except (Rollback, GuardRefused, ChargeConflict):
         return False
+
+
+def apply_all(db: Database, plans: Sequence[Plan]) -> list[Admitted]:
+    """Admit all of these creates. An empty list: nothing is written, because a guard refused or a row was locked."""
+
+    def work(conn: Connection) -> list[Admitted]:
+        try:
+            admitted = admission.grow(conn, plans, is_group=True)
+        except DBAPIError as error:
+            if error_number(error) not in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
+                raise
+            raise Rollback(Outdated("lock")) from None
+        if len(admitted) < len(plans):
+            raise Rollback(Outdated("group"))
+        db.fault(plans[0].fault)
+        return list(admitted.values())
+
+    try:
+        return db.unit_once(work, lambda conn, _: _read_back(conn, plans[0]))
+    except (Rollback, GuardRefused) as error:
+        _log.info("admission.group_rolled_back", creates=len(plans), reason=in_words(error))
+        return []
 
 
 def _is_sharing_create(plan: Plan) -> bool:

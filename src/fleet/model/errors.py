@@ -138,6 +138,10 @@ class RequestInProgress(Conflict):
     """The first request with this idempotency key is still running; retry after a second."""
 
 
+class GroupInProgress(FleetError):
+    code = "placement_busy"  # another group of the namespace has its turn
+
+
 class Unavailable(FleetError):
     """A server cannot be reached. Driver messages name hosts and users: keep them out of `public_message`."""
 

@@ -109,6 +109,12 @@ class Bill:
     def taken(self) -> Amounts:
         return self.change.floored() + Amounts(memory_mb=self.lost_mb)
 
+    def times(self, count: int, *, lost_mb: int) -> Self:
+        """Return the bill of that many new instances, which lose `lost_mb` together."""
+        change = Amounts(**{name: count * amount for name, amount in self.change.as_dict().items()})
+        resources = {name: count * amount for name, amount in self.resources.items()}
+        return replace(self, change=change, resources=resources, lost_mb=lost_mb)
+
 
 class Denial(NamedTuple):
     stage: Stage

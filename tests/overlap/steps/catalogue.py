@@ -6,11 +6,21 @@ that makes no sense, as after shrinking, raises `Impossible` or a `FleetError` a
 Only a theme (`themes.py`) draws a step with the weight 0.
 """
 
-from tests.overlap.steps import backups, data_disks, hardware, instances, nodes, operators, reconciler, snapshots
+from tests.overlap.steps import (
+    backups,
+    data_disks,
+    groups,
+    hardware,
+    instances,
+    nodes,
+    operators,
+    reconciler,
+    snapshots,
+)
 from tests.overlap.steps.base import REGISTERED
 
 # A seed draws steps by their position, which must not depend on the order of imports.
-SUBJECTS = (instances, snapshots, hardware, data_disks, operators, backups, reconciler, nodes)
+SUBJECTS = (instances, snapshots, hardware, data_disks, operators, backups, reconciler, nodes, groups)
 STEPS = {
     name: step for subject in SUBJECTS for name, step in REGISTERED.items() if step.run.__module__ == subject.__name__
 }

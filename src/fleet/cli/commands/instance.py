@@ -17,6 +17,7 @@ from fleet.cli.durations import duration_option
 from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
@@ -52,6 +53,7 @@ EXAMPLES: Final = """Examples:
   fleet instance create db --cpus 4 --memory 8G --disk 100G --label disk=ssd --tag role=db
   fleet instance create files --image debian-12 --data-disk data,size=100G,pool=bulk
   fleet instance create fast --cpus 8 --memory 32G --dedicated --huge-pages 1G --resource nvme=1
+  fleet instance create web --image debian-12 --count 3 --apart node
   fleet instance create --file web.yaml --node host-a
   fleet instance create big --cpus 64 --memory 256G --dry-run
 """
@@ -95,6 +97,7 @@ class ResizeOptions:
 def create(
     cli: CliContext,
     options: InstanceOptions,
+    group: GroupOptions,
     waiting: CreateWaitOptions,
     *,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
@@ -118,9 +121,17 @@ def create(
     if (node := node_scope.load(cli)) and not pin:
         hint = f"pass --host {node} to pin it"
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
-    if dry_run:
+    if group.count is not None and dry_run:
+        preview_group(cli, group.body(body), exit_code=exit_code)
+    elif group.count is not None:
+        create_group(cli, group.body(body), waiting, for_address=waiting.wait_for_address)
+    elif dry_run:
         _preview_create(cli, body, exit_code=exit_code)
-        return
+    else:
+        _create_one(cli, body, waiting, pin)
+
+
+def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOptions, pin: str | None) -> None:
     try:
         created = cli.api.request("POST", "/instances", body)
     except ApiError as refusal:

@@ -146,13 +146,13 @@ def can_share(request: InstanceRequest) -> bool:
     return not (request.fixed_addresses or request.snapshot)
 
 
-def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
+def grow(conn: Connection, plans: Sequence[Plan], *, is_group: bool = False) -> dict[int, Admitted]:
     """Write one growth of any kind, or a batch of creates that `can_share`. Return the admitted plans by their index.
 
     A batch leaves out a plan that fails steps 1 to 3. Every other refusal raises `GuardRefused`, `ChargeConflict` or
-    `Rollback`, and the caller must roll back.
+    `Rollback`, and the caller must roll back. With `is_group`, the creates are one request: none can continue alone.
     """
-    paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans)
+    paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans, is_group=is_group)
     over_resources = claim_resource_guard.check(conn, paid)
     lost_overcommit.check(conn, paid)
     outcomes = {
@@ -221,7 +221,7 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     return {admission: payment}
 
 
-def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Payment]:
+def _grow_batch(conn: Connection, plans: Sequence[Plan], *, is_group: bool) -> dict[Admission, Payment]:
     """Return the creates that are admitted. Each is judged with the earlier creates that have passed."""
     # Step 1
     charged = [node for node in _charge_nodes(conn, NODE_GUARD_WAITING, plans) if node.has_row]
@@ -230,7 +230,7 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
         changes = {
             node: locked_rules.change_of(conn, node.plan, may_be_watched=node.may_be_watched) for node in charged
         }
-    rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
+    rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=None if is_group else BATCH_GROUP_NODES_MAX)
 
     # Step 2
     with_disk = _charge_storages(conn, quota_guard.within_quota(conn, charged))
@@ -256,7 +256,9 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
     # Steps 4 to 7
     batch = Batch(conn)
     for admission in admitted:
-        if admission.plan.key is not None:
+        if admission.plan.key is not None and is_group:
+            idempotency.keep(conn, *admission.plan.key)  # it replaces an expired key
+        elif admission.plan.key is not None:
             idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
     new_instances = [admission.plan.instance for admission in admitted if admission.plan.instance is not None]
     if not instance_names.reserve_all(batch, new_instances):

@@ -711,6 +711,14 @@ table(
 )
 
 table(
+    "group_turns",  # `records/group_turns.py`
+    column("namespace", Name, primary_key=True),
+    column("holder", String(36)),
+    column("expires_at", Moment),
+    since=27,
+)
+
+table(
     "writer_slots",  # `db/writer.py`; only Galera has rows
     column("slot", Integer, primary_key=True, autoincrement=False),
     column("member", Uuid),  # the writer's `wsrep_gcomm_uuid`

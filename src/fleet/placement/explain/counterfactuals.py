@@ -389,14 +389,7 @@ class _RemedySearch:
         denial = verdict.denial
         if denial is None or denial.stage is Stage.RESERVE:
             return [setting("SURVIVE", "node", "none")]
-        assert scenario.payer is not None
-        if denial.stage is Stage.QUOTA:
-            return [payer_edits.larger_quota(denial)]
-        if denial.stage is Stage.CLAIM:
-            larger, lacking = payer_edits.larger_claim(scenario, verdict.at)
-            return [] if lacking else [larger]
-        smaller = payer_edits.smaller_claims(scenario.payer, denial.lacking)
-        return [smaller] if smaller else []
+        return payer_edits.by_operator(scenario, verdict.at, denial)
 
     def _waiting(self, scenario: Scenario, verdict: Verdict) -> list[Edit]:
         if scenario.payer is None or verdict.denial is None or verdict.denial.stage is Stage.RESERVE:

@@ -45,7 +45,7 @@ def register_nodes(scenario: Scenario, *, goes_there: bool) -> list[Edit]:
                 if not rehearse(roomier.after(further)).is_admitted:
                     break
             if further is not None:
-                return [_described(request, frame, node, spare, count), *further]
+                return [registration(request, frame, node, spare, count), *further]
             if not _can_supply(request, lacking):
                 break
             spare += Amounts(**lacking)
@@ -107,7 +107,7 @@ def _rounding_mb(node: NodeRecord, frame: FleetColumns) -> int:
     return max(0, (node.capacity.limits.memory_mb or 0) - real_limit_mb)
 
 
-def _described(request: PlacementRequest, frame: FleetColumns, node: NodeRecord, spare: Amounts, count: int) -> Edit:
+def registration(request: PlacementRequest, frame: FleetColumns, node: NodeRecord, spare: Amounts, count: int) -> Edit:
     unique = sorted(key for key, value in node.labels.items() if value == what_if.UNIQUE_LABEL)
     pools_gb = gb_by_pool(request.disks)
     size = Amounts(request.cpus, request.memory_mb, pools_gb.pop(DEFAULT_POOL, 0)) + spare
@@ -154,5 +154,5 @@ def _described(request: PlacementRequest, frame: FleetColumns, node: NodeRecord,
     needs += [f"a {key} of its own" for key in unique]
     needs += ["the sleepy pool"] if node.sleepy_pool else []
     text += f", with {', '.join(needs)}" if needs else ""
-    nodes = "a node" if count == 1 else "two nodes, each"
+    nodes = {1: "a node", 2: "two nodes, each"}.get(count, f"{count} nodes, each")
     return Edit(f"register {nodes} with room for at least {text}", [{"action": "register", "shape": shape}] * count)

@@ -88,6 +88,18 @@ def smaller_claims(payer: Payer, lacking: dict[str, int]) -> Edit | None:
     return Edit(text, [change], payer=lambda payer: payer.with_smaller_claims(lacking))
 
 
+def by_operator(scenario: Scenario, at: int | None, denial: Denial) -> list[Edit]:
+    """Return the change of a limit that ends a denial, or nothing."""
+    assert scenario.payer is not None
+    if denial.stage is Stage.QUOTA:
+        return [larger_quota(denial)]
+    if denial.stage is Stage.CLAIM:
+        larger, lacking = larger_claim(scenario, at)
+        return [] if lacking else [larger]
+    smaller = smaller_claims(scenario.payer, denial.lacking)
+    return [smaller] if smaller else []
+
+
 def waiting(payer: Payer, denial: Denial) -> Edit | None:
     lacking = denial.lacking
     if denial.stage is Stage.QUOTA:

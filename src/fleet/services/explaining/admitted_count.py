@@ -5,7 +5,6 @@ from typing import Any, Final, NamedTuple
 
 from fleet.model.admission import Stage
 from fleet.model.payer import Denial
-from fleet.model.resources import Amounts
 from fleet.placement.choice import best_node
 from fleet.placement.explain.payer_edits import bisect_largest
 from fleet.placement.explain.rehearsal import Scenario, rehearse
@@ -28,9 +27,7 @@ def by_payer(scenario: Scenario, locking: Locking) -> dict[str, Any]:
     each = scenario.bill(None)
 
     def denials(count: int) -> list[Denial]:
-        change = Amounts(**{name: count * amount for name, amount in each.change.as_dict().items()})
-        resources = {name: count * amount for name, amount in each.resources.items()}
-        bill = replace(each, change=change, resources=resources, lost_mb=locking.lost_by(count))
+        bill = each.times(count, lost_mb=locking.lost_by(count))
         return [denial for denial in payer.denials(bill) if denial.stage is not Stage.RESERVE]  # `count_shape` has it
 
     if not denials(UNBOUNDED):

@@ -28,7 +28,7 @@ def scenario_now(ctx: Context, request: PlacementRequest, seed: int | None = Non
     neighbours = ctx.neighbours.seen(frame, request, fresh_since=now)
     if neighbours is not None:
         frame = frame.with_instances(neighbours)
-    return _scenario_on(ctx, request, frame, ctx.seed() if seed is None else seed)
+    return scenario_on(ctx, request, frame, ctx.seed() if seed is None else seed)
 
 
 def rehearsal_after_moves(ctx: Context, request: PlacementRequest) -> Rehearsal:
@@ -53,11 +53,11 @@ def remedies_for(
         if request.reason is not Reason.CREATE and scenario.frame.instances.get(request.instance or "") is None:
             return ()
     else:
-        scenario = _scenario_on(ctx, request, frame, seed)
+        scenario = scenario_on(ctx, request, frame, seed)
     return of_refusal(scenario, command_of(ctx, scenario), note)
 
 
-def _scenario_on(ctx: Context, request: PlacementRequest, frame: FleetColumns, seed: int) -> Scenario:
+def scenario_on(ctx: Context, request: PlacementRequest, frame: FleetColumns, seed: int) -> Scenario:
     overhead_mb = None
     if request.reason is Reason.RESIZE and _has_exact_memory(request, frame):
         instance = instances.get(ctx.database, request.instance or "")

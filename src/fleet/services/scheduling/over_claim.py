@@ -1,6 +1,6 @@
 """The warning for a request that takes its namespace above a limit of an advisory claim."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from fleet.ledger.capacity.payer import OVER_CLAIM
@@ -12,6 +12,8 @@ from fleet.model.payer import Bill
 from fleet.model.resources import DimensionFigure, amount_text
 from fleet.services.base.context import Context
 
+_OPENING = "with this request, the namespace is above its claim"
+
 
 def warnings(figures: Iterable[DimensionFigure]) -> tuple[str, ...]:
     uses = [
@@ -21,7 +23,16 @@ def warnings(figures: Iterable[DimensionFigure]) -> tuple[str, ...]:
     ]
     if not uses:
         return ()
-    return (f"with this request, the namespace is above its claim: {', '.join(uses)}; the admin can grow the claim",)
+    return (f"{_OPENING}: {', '.join(uses)}; the admin can grow the claim",)
+
+
+def without_superseded(of_members: Sequence[str]) -> list[str]:
+    """Each member of a group warns with the use up to itself. Keep only the last of these warnings."""
+    superseded = [warning for warning in of_members if warning.startswith(_OPENING)][:-1]
+    kept = list(of_members)
+    for warning in superseded:
+        kept.remove(warning)
+    return kept
 
 
 def foreseen_warnings(ctx: Context, namespace: str, bill: Bill) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from typing import Any, Final
 from fleet.model import storage_pools
 from fleet.model.admission import PAYER_STAGES, Stage
 from fleet.model.disks import disks_of_request
+from fleet.model.instance_group import shortfall_text
 from fleet.model.request import fields_with
 from fleet.model.request_traits import Tenant
 from fleet.model.resources import CORES, HUGE_PAGES, noun_of
@@ -43,6 +44,8 @@ _OPEN_STAGES: Final = {
     ("invalid_request", "network_rate_mb"),
     ("out_of_capacity", "image"),
     ("out_of_capacity", "failure_reserve"),
+    ("out_of_capacity", "group"),
+    ("affinity_unsatisfied", "group"),
 }
 _OPEN_GUARDS: Final = {Stage.CLUSTER, Stage.RESERVE}
 
@@ -164,6 +167,7 @@ _PROBLEM: Final = fields(
     *("missing", "nearest", "state", "operation", "task", "strategy", "installed"),
     *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
     *("used_bytes", "needed_bytes", "limit_bytes", "free_bytes"),
+    *("count", "fits", "exact"),  # of a group
     "short_resources",
     "node",  # the one that the request was pinned to
     errors=fields("field", "message"),
@@ -179,7 +183,10 @@ def problem(document: Document) -> Document:
     if "dimensions" in document:
         shown["dimensions"] = _dimensions(document)
     if "transient" in document:  # a refused placement
-        shown["detail"] = tenant_summary(document["detail"], document)
+        opening = ""
+        if "fits" in document:
+            opening = shortfall_text(count=document["count"], fits=document["fits"], exact=document["exact"])
+        shown["detail"] = opening + tenant_summary(document["detail"].removeprefix(opening), document)
     return shown
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
-from fleet.ledger.apply import Outcome, apply
+from fleet.ledger.apply import Outcome, apply, apply_all
 from fleet.ledger.capacity.survival_proof import OUTDATED
 from fleet.ledger.plan import Plan, Postponed, SurvivalProof
 from fleet.ledger.records import events
@@ -174,6 +174,22 @@ def apply_with_proof(
         if is_needed(query, candidate.decided.frame):
             return [_apply_one(ctx, candidate, plan, began)]
     return [Attempt(outcome) for outcome in apply(ctx.database, [plan])]
+
+
+def apply_all_with_proof(
+    ctx: Context, candidates: Sequence[Candidate], plans: Sequence[Plan], began: float
+) -> list[Attempt]:
+    """Like `apply_all`, with one proof for the whole group."""
+    with proving(ctx, candidates[0].decided.frame, list(map(Growing.on, candidates)), began) as proven:
+        if isinstance(proven, Unproven):
+            return []
+        proven_plans = []
+        for plan in plans:
+            own = tuple(event for event in proven.events if event.object_id == plan.growth.instance_uuid)
+            proven_plans.append(replace(proven, events=own).added_to(_keeping_reserve(plan)))
+        outcomes = apply_all(ctx.database, proven_plans)
+    warnings = tuple(dict.fromkeys(warnings_of(proven.events)))
+    return [Attempt(outcome, warnings=warnings) for outcome in outcomes]
 
 
 def _keeping_reserve(plan: Plan) -> Plan:

@@ -58,6 +58,7 @@ sf_mariadb_table_grants:
   events: *append_only
   fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
+  group_turns: {api: *all, reconciler: []}
   idempotency_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:idempotency_key, SELECT:created_at, DELETE]}
   images: {api: *all, reconciler: [SELECT]}
   instance_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}

@@ -12,6 +12,13 @@ down_revision = "r0026"
 def upgrade() -> None:
     op.add_column("namespaces", Column("ceilings", JSON, nullable=True))
     op.create_table(
+        "group_turns",
+        Column("namespace", String(63), primary_key=True),
+        Column("holder", String(36), nullable=False),
+        Column("expires_at", BigInteger, nullable=False),
+        **TABLE_OPTIONS,
+    )
+    op.create_table(
         "namespace_quotas",
         Column("namespace", String(63), primary_key=True),
         Column("limits", JSON, nullable=False),
@@ -30,3 +37,4 @@ def downgrade() -> None:
     op.drop_column("charges", "spare_disk_gb")
     op.drop_table("namespace_quotas")
     op.drop_column("namespaces", "ceilings")
+    op.drop_table("group_turns")
