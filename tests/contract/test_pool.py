@@ -162,6 +162,20 @@ def test_root_disk_reads_as_its_image_and_keeps_it_when_set_aside(rig: PoolRig) 
     assert rig.pool.images_of_aside_disks() == {volume.base} - {None}
 
 
+def test_rescue_disk_is_no_disk_of_the_guest_and_goes_alone(rig: PoolRig) -> None:
+    image = rig.raw_file("image")
+    rig.volumes.create(ROOT, 1, image=image)
+    rig.write(rig.volumes.create("rescue", 1), "data")
+    volume = rig.volumes.create_rescue(2, image, no_progress, never)
+    rig.write(volume, "other")
+    assert (rig.volumes.names(), rig.volumes.size_bytes(volume)) == ({ROOT, "rescue"}, 2 * GIB)
+
+    rig.seen_elsewhere.delete_rescue()
+    rig.volumes.delete_rescue()
+
+    assert (rig.volumes.exists(volume), rig.read(ROOT), rig.read("rescue")) == (False, "image", "data")
+
+
 def test_image_file_is_needed_only_if_the_pool_says_so(rig: PoolRig) -> None:
     image = rig.raw_file("image")
     assert rig.volumes.needs_image_file(image)

@@ -49,7 +49,8 @@ def _expected(cluster: Cluster) -> Facts:
     facts: Facts = Counter()
     for row in rows(cluster.rig.db, "SELECT uuid FROM instances WHERE state IN ('running', 'stopped')"):
         one = cluster.rig.instance(row["uuid"])
-        facts["charge", one.node_id, one.uuid, one.cpus, one.memory_mb, gb_by_pool(one.disks)[DEFAULT_POOL]] += 1
+        disks = one.rescue.charged(one.disks) if one.rescue else one.disks
+        facts["charge", one.node_id, one.uuid, one.cpus, one.memory_mb, gb_by_pool(disks)[DEFAULT_POOL]] += 1
         if one.external:
             continue
         facts["domain", one.node, one.uuid, DOMAIN_STATES.get(one.state), *one.size] += 1

@@ -11,7 +11,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
 from fleet.ledger.nodes import fencings
-from fleet.ledger.records import cluster_config, disk_snapshots, operations, tasks
+from fleet.ledger.records import cluster_config, disk_snapshots, images, operations, tasks
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.features import Feature
 from fleet.model.node import Scheduling
@@ -26,6 +26,10 @@ from tests.support.update_setup import history
 
 SMALL: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "image": IMAGE}
 HOUR: Final = 3600
+# It prints the text after its code to the serial port, and halts.
+PROMPTING_SECTOR: Final = (
+    bytes.fromhex("31c0 8ed8 be167c ac 84c0 7406 baf803 ee ebf5 fa f4 ebfd") + b"rescue login: "
+).ljust(510, b"\0") + b"\x55\xaa"
 
 
 class Scenario:
@@ -178,6 +182,50 @@ class MoveDisk(Scenario):
         if self.cluster.hosts:
             node = self.cluster.folder / SOURCE
             assert list(node.glob(f"*/{self.uuid}/disk.*")) == [node / POOL / self.uuid / "disk.qcow2"]
+
+
+class Rescue(Scenario):
+    fields: ClassVar = {"shutdown_seconds": 1}  # a boot sector ignores the power button
+    image = "prompting"
+
+    def prepare(self) -> None:
+        super().prepare()
+        if images.get(self.rig.db, self.image) is None:
+            file = self.cluster.folder / self.image
+            file.write_bytes(PROMPTING_SECTOR.ljust(2**20, b"\0"))
+            self.cluster.request("POST", "/images", {"name": self.image, "path": str(file)})
+        self.post(f"/instances/{self.uuid}/stop", force=True)
+        await_agreement(self.cluster)
+
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/rescue", image=self.image)
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "running", SOURCE)
+        assert self.rig.instance(self.uuid).is_in_rescue
+        assert self.rig.driver(SOURCE).is_in_rescue(self.uuid)
+
+
+class StopRescue(Rescue):
+    def prepare(self) -> None:
+        super().prepare()
+        super().request()
+        await_agreement(self.cluster)
+
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/stop")
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "stopped", self.home)
+        assert self.rig.instance(self.uuid).rescue is None
+        assert list(self.cluster.folder.glob(f"*/*/{self.uuid}/rescue.*")) == []
+
+
+class DrainRescue(StopRescue):
+    home = DESTINATION
+
+    def request(self) -> None:
+        self.post(f"/nodes/{SOURCE}/drain", parallel=1)
 
 
 class Update(Scenario):

@@ -55,6 +55,8 @@ REFUSABLE = {
     "release_disk",
     "delete_disk",
     "attach_disks",
+    "rescue",
+    "remove_rescue",
     "move_disk",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}

@@ -11,7 +11,7 @@ from tests.overlap.ledger import Row
 from tests.overlap.violation import Violation
 
 GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_disks, i.unconfirmed_disks, c.holdings,
-        c.disk_gb AS charged_gb, i.disk_move, i.disk_gb, COALESCE(i.request ->> 'pool', 'default') AS pool
+        c.disk_gb AS charged_gb, i.disk_move, i.rescue, i.disk_gb, COALESCE(i.request ->> 'pool', 'default') AS pool
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     WHERE i.state IN ('running', 'stopped')"""
 # A move that is open, was interrupted, or has announced a leftover may have a copy in each of its pools.
@@ -95,6 +95,9 @@ def _check_charge(instance: Row, listed: dict[tuple[str, str], int]) -> None:
         spare_pool = move["from_pool" if move["phase"] == "switched" else "to_pool"]
         if surplus[spare_pool] == sizes_gb[move["disk"]]:
             del surplus[spare_pool]
+    rescue = json.loads(instance["rescue"] or "{}")
+    if rescue and surplus[instance["pool"]] == rescue["disk_gb"]:
+        del surplus[instance["pool"]]
     if any(surplus.values()):
         raise Violation("a charge differs from the list of disks", f"{instance['name']}: {listed}, {surplus}")
 

@@ -35,6 +35,7 @@ class Guest:
     holds_disks: bool = False  # it does not react to that yet
     mirror_key: str | None = None  # of the attempt that moves one of its disks
     has_free_port: bool = True
+    is_in_rescue: bool = False
     is_busy: bool = False  # it changes its memory faster than a migration copies it
 
     @property

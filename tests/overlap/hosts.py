@@ -29,7 +29,7 @@ from tests.overlap.pools import Folder, Pool
 
 # The pauses inside long calls.
 POLLS = ("copying", "saving", "stopping", "growing", "migrating", "defining", "plugging", "releasing", "unlinking")
-POLLS += ("pivoting", "pivoted")
+POLLS += ("pivoting", "pivoted", "rescuing")
 MACHINE = "pc-q35-7.2"
 LEASE_SECONDS = 90  # of NFS 4
 LOCKED = "another host has locked the disk"
@@ -98,6 +98,7 @@ class Host(HostCopies, HostMigrations):
             return
         guest.state = DomainState.SHUT_OFF
         guest.is_carrier = False
+        guest.is_in_rescue = False
         guest.mirror_key = None
         guest.stopped_by = cause
         guest.saved_spec = guest.spec if cause is StopCause.SAVED else None
@@ -153,6 +154,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.ROOT_POOL,
                 Feature.LEFTOVERS,
                 Feature.MOVE_DISK,
+                Feature.RESCUE,
                 Feature.MIGRATION_LIMITS,
             ),
             updates=True,
@@ -243,6 +245,28 @@ class Host(HostCopies, HostMigrations):
         if hardware_rules.takes_size(domain, spec):
             guest.defined = Shape(spec.cpus, spec.memory_mb)
             guest.live = guest.defined
+
+    def rescue(self, spec, progress, cancelled):
+        guest = self._existing(spec.uuid)
+        if guest.is_saved or (guest.is_active and not guest.is_in_rescue):
+            raise refused("the guest is running or asleep")
+        self.start(spec.uuid)
+        guest.is_in_rescue = True
+        self.root_pool(spec.uuid).folder(spec.uuid).has_rescue_disk = True
+        self.poll("rescuing")
+        raise_if_cancelled(cancelled)
+        if not guest.is_in_rescue:
+            raise refused("the rescue system ended while it booted")
+
+    def is_in_rescue(self, uuid):
+        return uuid in self.guests and self.guests[uuid].is_in_rescue
+
+    def remove_rescue(self, uuid, pool):
+        if self.is_in_rescue(uuid):
+            self.halt(uuid, StopCause.FORCED)
+        self.require_online(pool)
+        if uuid in self.pools[pool].folders:
+            self.pools[pool].folders[uuid].has_rescue_disk = False
 
     def resume(self, uuid):
         if uuid in self.guests and self.guests[uuid].describe().paused_by:

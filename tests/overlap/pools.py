@@ -21,6 +21,7 @@ class Folder:
     domain_marks: set[str] = field(default_factory=set)  # the nodes that have marked it as used by their domain
     lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
     taken: set[str] = field(default_factory=set)  # the disks that were set aside into this folder, if they had a file
+    has_rescue_disk: bool = False
 
     @property
     def disk(self) -> Disk | None:

@@ -155,6 +155,8 @@ def _open_work(world: World) -> list[str]:
     ]
     waiting = [f"{row['name']} waits" for row in world.instances() if row["state"] == "creating" and not row["node_id"]]
     waiting += [f"{row['name']} needs a repair" for row in world.instances() if _lacks_disk(world, row)]
+    ending = world.db.rows("SELECT name FROM instances WHERE state IN ('running', 'stopped') AND rescue ->> 'is_over'")
+    waiting += [f"{row['name']} has the disk of a rescue" for row in ending]
     return [*operations, *waiting, *(f"{task['kind']} task" for task in world.running_tasks())]
 
 
@@ -192,6 +194,11 @@ def _check_instance(world: World, instance) -> None:
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)
         sizes = GuestSizes(size, size)
     data_gb = sum(disk.size_gb for disk in guest.spec.data_disks if disk.pool == guest.spec.pool)
+    has_rescue_disk = not guest.adopted and node.host.root_pool(instance.uuid).folders[instance.uuid].has_rescue_disk
+    if not guest.is_in_rescue == has_rescue_disk == (instance.rescue is not None):
+        raise Violation("a rescue differs from the domain", f"{shown}: {instance.rescue}, disk: {has_rescue_disk}")
+    if instance.rescue is not None:
+        data_gb += instance.rescue.disk_gb
     charged = [
         (charge.node_id, charge.size.cpus, charge.size.memory_mb, _gb_in(charge, guest.spec.pool) - data_gb)
         for charge in charges

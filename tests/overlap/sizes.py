@@ -18,7 +18,8 @@ DIMENSIONS = ("cpus", "memory_mb", "disk_gb")
 AT_REST = """SELECT i.uuid, i.name, i.node_id, i.cpus, i.memory_mb, i.disk_gb, i.next_size,
         c.exclusive_cpus + c.exclusive_memory_mb > 0 AS has_cores_or_pages, c.cpus + c.exclusive_cpus AS charged_cpus,
         c.memory_mb + c.exclusive_memory_mb AS charged_memory_mb,
-        CASE WHEN i.request ->> 'pool' IS NOT NULL OR i.disk_move IS NOT NULL THEN i.disk_gb  -- see `data_disks.py`
+        CASE WHEN i.request ->> 'pool' IS NOT NULL OR COALESCE(i.disk_move, i.rescue) IS NOT NULL
+        THEN i.disk_gb  -- see `data_disks.py`
         ELSE c.disk_gb - (SELECT TOTAL(value ->> 'size_gb') FROM json_each(i.request, '$.data_disks')
             WHERE value ->> 'pool' IS NULL) END AS charged_disk_gb
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid

@@ -83,6 +83,12 @@ DISK_MOVES = replace(
     subject={"power": 1, "migrate": 0.7, "power_off": 1, "cancel": 1, "disturb": 1.5, "kill_worker": 1, "halt": 1},
     weights={"create_with_disks": 2, "move_disk": 14, "assume_current": 3, "lose_pool": 0.5, "purge": 1},
 )
+RESCUES = replace(
+    DATA_DISKS,
+    subject={"power": 2, "stop": 4, "drain": 1, "power_off": 0.7, "cancel": 1, "disturb": 1, "halt": 1, "fork": 0.5},
+    weights={"create_in_pool": 2, "rescue": 25, "lose_pool": 0.5},
+    promptness=(0, 0.3, 0.7),
+)
 BUSY_MIGRATIONS = Theme(
     subject={"migrate": 3, "resize": 1, "cancel": 1, "disturb": 1, "kill_worker": 1, "power_off": 0.5, "delete": 0.3},
     weights={"dirty_memory": 3, "finish": 6},
@@ -102,6 +108,8 @@ _BY_LAST_DIGIT = (
 
 
 def theme_of(seed: int) -> Theme:
+    if seed % 80 == 43:
+        return RESCUES
     if seed % 40 == 33:
         return BUSY_MIGRATIONS
     return DISK_MOVES if seed % 20 == 11 else _BY_LAST_DIGIT[seed % 10]

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from fleet.agent import panics, repair_disks, resize, update
+from fleet.agent import end_rescue, panics, repair_disks, resize, update
 from fleet.agent.attempt import guest_info
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor
@@ -198,7 +198,7 @@ class GuestWatcher:
 
     def _report(self, guest: Guest, domain: Domain) -> bool:
         """Report what differs from the ledger. True: poll again soon."""
-        differed = self._report_state(guest, domain)
+        differed = self._report_state(guest, domain) or end_rescue.request_if_needed(self.control, self.driver, guest)
         if not differed:  # an open repair would keep the state from being recorded
             differed = repair_disks.request_if_needed(self.control, guest, domain)
         self._report_sizes(guest, domain)

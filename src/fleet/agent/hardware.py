@@ -27,6 +27,11 @@ def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
 
 
 def _start_with(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+    equip(attempt, equipment)
+    attempt.driver.start(attempt.instance_uuid, attempt.start_progress)
+
+
+def equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     if equipment is not None:
         if equipment.problem is not None:
             fault = Fault.HARDWARE_CHANGED if equipment.is_replaceable else Fault.REFUSED
@@ -35,7 +40,6 @@ def _start_with(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
-    attempt.driver.start(attempt.instance_uuid, attempt.start_progress)
 
 
 def _has_process(attempt: OperationAttempt) -> bool:

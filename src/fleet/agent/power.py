@@ -3,7 +3,7 @@
 from contextlib import suppress
 from functools import partial
 
-from fleet.agent import hardware, resize, sleep
+from fleet.agent import end_rescue, hardware, resize, sleep
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Grace
 from fleet.model.driver_errors import Fault, HypervisorError
@@ -67,8 +67,16 @@ def run(attempt: OperationAttempt) -> WorkResult:
             return attempt.retry(error.detail)
         return attempt.call(power.failed, error.detail)
     attempt.fault(f"worker_after_hypervisor_{leased.kind}")
+    return _report(attempt, job)
+
+
+def _report(attempt: OperationAttempt, job: PowerJob) -> WorkResult:
+    leased = attempt.leased
     if job.sizes:
-        resize.follow_domain(attempt.control, attempt.driver, uuid, leased.node_id, during=leased.uuid)
+        resize.follow_domain(attempt.control, attempt.driver, leased.instance_uuid, leased.node_id, during=leased.uuid)
+    if job.rescue_pool is not None:
+        is_removed = end_rescue.try_removal(attempt, job.rescue_pool)
+        return attempt.settle(power.rescue_stopped, attempt.guest(), is_removed=is_removed)
     return attempt.settle(power.done, attempt.guest())
 
 

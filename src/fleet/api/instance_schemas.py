@@ -67,6 +67,13 @@ class DiskMoveAnswer(ResponseModel):
     phase: MovePhase
 
 
+class RescueAnswer(ResponseModel):
+    operation_id: str
+    image: str
+    disk_gb: int = Field(description="The temporary disk, in the pool of the root disk")
+    is_over: bool = Field(description="Only the removal of that disk is left")
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -85,6 +92,7 @@ class InstanceAnswer(ResponseModel):
     data_disks: list[DataDiskAnswer]
     unconfirmed_disks: list[str] = Field(description="The data disks whose last change the node has not confirmed yet")
     disk_move: DiskMoveAnswer | None = Field(description="The unfinished move of a disk to another pool")
+    rescue: RescueAnswer | None = Field(description="Set from the request of a rescue until its disk is removed")
     max_cpus: int = source("request.max_cpus", 0, "The limit of live growth; 0: no live growth")
     max_memory_mb: int = source("request.max_memory_mb", 0)
     dedicated: bool = source("request.dedicated", default=False, description="It has whole physical cores")

@@ -29,6 +29,10 @@ def networks(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/networks")
 
 
+def images(ctx: typer.Context, incomplete: str) -> list[str]:
+    return _names(ctx, "/images")
+
+
 def pools(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/storage-pools")
 

@@ -24,7 +24,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
     shown: dict[str, Any] = {}
     for name, value in instance.items():
         if name in {"pause_reason", "panicked", "node_missing"} or (
-            name in {"unconfirmed_disks", "disk_move", "disk_iops", "disk_rate_mb", "network_rate_mb"} and not value
+            name in {"unconfirmed_disks", "disk_move", "rescue", "disk_iops", "disk_rate_mb", "network_rate_mb"}
+            and not value
         ):
             continue
         if name == "state":
@@ -41,6 +42,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown[name] = describe_fixed(value)
         elif name == "data_disks":
             shown[name] = "\n".join(map(describe_disk, value))
+        elif name == "rescue":
+            shown[name] = f"image {value['image']}, on a temporary disk of {value['disk_gb']} GiB"
         elif name == "hardware":
             shown |= describe_held(value) if value else {}
         elif name == "ssh_keys":
@@ -62,6 +65,9 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
         cli.output.text(f"\n{advice}")
     if advice or instance["state"] != "running":
         return
+    if instance.get("rescue") and not instance["rescue"]["is_over"]:
+        stop = f"fleet instance stop {qualified(instance['namespace'], instance['name'])}"
+        cli.output.text(f"\nIts own root disk is /dev/disk/by-id/virtio-root. End the rescue: {stop}")
     endpoint = endpoint_of(instance)
     if endpoint is None:
         return

@@ -20,6 +20,8 @@ def describe_state(instance: Mapping[str, Any]) -> str:
         marks.append(instance["pause_reason"])
     if instance.get("panicked"):
         marks.append("panicked")
+    if instance.get("rescue"):
+        marks.append("rescue ends" if instance["rescue"]["is_over"] else "rescue")
     if instance.get("node_missing"):
         marks.append("node missing")
     return f"{instance['state']} ({', '.join(marks)})" if marks else str(instance["state"])

@@ -340,6 +340,10 @@ class Instances:
     def reboot(self, instance: InstanceReference, *, hard: bool = False) -> Accepted:
         return self._act(instance, "reboot", {"hard": True} if hard else None)
 
+    def rescue(self, instance: InstanceReference, image: str, *, ssh_keys: Sequence[str] | None = None) -> Accepted:
+        """Boot a stopped instance from a temporary disk, with its own disks beside it. `stop` ends the rescue."""
+        return self._act(instance, "rescue", without_none(image=image, ssh_keys=ssh_keys), DISK_WAIT_SECONDS)
+
     def fork(self, instance: InstanceReference, *, name: str | None = None) -> Accepted:
         """Create an instance on the same node from a copy of this one's disks."""
         answer = self._place(f"{instance_path(instance)}/fork", without_none(name=name))

@@ -55,6 +55,14 @@ class DiskMove(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Rescue(Record):
+    operation_id: str
+    image: str
+    disk_gb: int
+    is_over: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class Instance(Record):
     uuid: str
     name: str
@@ -71,6 +79,7 @@ class Instance(Record):
     data_disks: list[DataDisk]
     unconfirmed_disks: list[str]
     disk_move: DiskMove | None
+    rescue: Rescue | None
     max_cpus: int
     max_memory_mb: int
     dedicated: bool

@@ -329,6 +329,19 @@ class Hypervisor(Protocol):
         """Keep fleet's guests off the dedicated set and off each other's cores, running or not. Adopted ones stay."""
         return
 
+    def rescue(self, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
+        """Boot a stopped guest from a temporary disk, and give it its own disks once that system is up.
+
+        The root disk, the image and the seed of `spec` are those of the rescue system. The domain is still listed with
+        its own. A reboot or a crash powers it off, and `start` then boots the guest's own system.
+        """
+
+    def is_in_rescue(self, uuid: str) -> bool:
+        """Whether the domain runs a rescue system."""
+
+    def remove_rescue(self, uuid: str, pool: str) -> None:
+        """Cut the power of a rescue system, and delete its disk. A guest that runs its own system goes on."""
+
     def resume(self, uuid: str) -> None:
         """Let the guest continue if its domain has `paused_by`. Any other domain is left as it is."""
 

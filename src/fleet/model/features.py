@@ -15,6 +15,7 @@ class Feature(StrEnum):
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     ATTACH = "attach"
+    RESCUE = "rescue"  # boots a guest from a temporary disk
     HARD_REBOOT = "hard_reboot"
     RESTART = "restart"  # tells a crash or a panic from a shutdown
     SHUTDOWN_TIMEOUT = "shutdown_timeout"  # waits for a guest as long as asked, and reports a power cut

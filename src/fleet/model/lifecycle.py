@@ -50,6 +50,8 @@ class OperationKind(StrEnum):
     REMOVE_DISK = "remove_disk"
     MOVE_DISK = "move_disk"  # to another pool of its node
     REPAIR_DISKS = "repair_disks"  # makes a guest's data disks match the ledger again
+    RESCUE = "rescue"  # boots the guest from a temporary disk
+    END_RESCUE = "end_rescue"
     CLEAN = "clean"  # removes what a migration left on a node
 
 

@@ -14,6 +14,7 @@ from fleet.storage.files import make_folder, write_once
 
 CONSOLE_LOG: Final = "console.log"
 VARIABLES: Final = "nvram.fd"
+RESCUE_SEED: Final = "rescue.iso"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,14 +22,23 @@ class GuestHome:
     """The methods raise OSError."""
 
     folder: Path
+    seed_name: str = "seed.iso"
 
     @property
     def seed(self) -> Path:
-        return self.folder / "seed.iso"
+        return self.folder / self.seed_name
 
     @property
     def console(self) -> Path:
         return self.folder / CONSOLE_LOG
+
+    @property
+    def rescue_variables(self) -> Path:
+        return self.folder / "rescue.fd"
+
+    def delete_rescue(self) -> None:
+        self.rescue_variables.unlink(missing_ok=True)
+        (self.folder / RESCUE_SEED).unlink(missing_ok=True)
 
     def create(self, seed: bytes) -> None:
         """Files of an earlier attempt stay."""

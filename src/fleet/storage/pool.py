@@ -212,6 +212,13 @@ class GuestVolumes(ABC):
         """
 
     @abstractmethod
+    def create_rescue(self, size_gb: int, image: Path | None, progress: Progress, cancelled: Cancelled) -> Volume:
+        """Like `create`, for the temporary disk of a rescue. It is not among the `names`; `delete_all` includes it."""
+
+    @abstractmethod
+    def delete_rescue(self) -> None: ...
+
+    @abstractmethod
     def make_durable(self) -> None:
         """Make the volumes that `create` has returned outlast a power cut. Their content is QEMU's concern."""
 

@@ -92,6 +92,7 @@ from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import ask, execute
 from tests.support.placement_setup import ROOM, context, create, created, node, overtaken
+from tests.support.rescue_setup import record_rescue_events
 from tests.support.update_setup import update
 
 AWAY = DatabaseUnavailable("the ledger's database did not answer")
@@ -693,6 +694,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: pool_went_offline(db),
         lambda: blocked(db),
         lambda: disk_moved(db, ctx, tmp_path),
+        lambda: record_rescue_events(db, ctx, tmp_path),
         lambda: unrelieved(db, ctx),
         lambda: left_over(db, tmp_path),
     ]

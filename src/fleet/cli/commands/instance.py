@@ -323,6 +323,25 @@ def reboot(
 
 
 @app.command()
+def rescue(
+    cli: CliContext,
+    instance: Instance,
+    waiting: WaitOptions,
+    image: Annotated[
+        str, Option(help="The rescue system; it may be the guest's own image", autocompletion=completion.images)
+    ],
+    ssh_key: Annotated[
+        list[str] | None, Option(metavar="FILE|KEY", help="A public key for login; repeatable. Default: the instance's")
+    ] = None,
+) -> None:
+    """Boot a stopped instance from a temporary disk, with its own disks beside it. A stop ends the rescue."""
+    from fleet.cli.request_file import read_ssh_keys
+
+    keys = [key for source in ssh_key or () for key in read_ssh_keys(source)]
+    _change(cli, [instance], waiting.for_a_disk(), "/rescue", {"image": image, "ssh_keys": keys})
+
+
+@app.command()
 def restore(
     cli: CliContext,
     instance: Instance,

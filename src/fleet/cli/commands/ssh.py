@@ -68,7 +68,7 @@ def ssh(
 
     # ssh keeps the first value of an option, so the user's come first. The host key is stored under the uuid:
     # addresses pass to other guests, and a guest could report that of a host whose key the user already trusts.
-    words = ["ssh", *options.arguments(), "-o", f"HostKeyAlias={found['uuid']}"]
+    words = ["ssh", *options.arguments(), "-o", f"HostKeyAlias={_host_key_alias(found)}"]
     words += ["-o", "ControlPath=none"]  # a shared connection is found by address, and checks no key
     if endpoint.forwarded_port:
         words += ["-p", endpoint.forwarded_port]
@@ -79,6 +79,12 @@ def ssh(
         cli.output.json({"command": words})
     else:
         cli.output.lines([shlex.join(words)])
+
+
+def _host_key_alias(instance: Mapping[str, Any]) -> str:
+    """Each rescue system has host keys of its own."""
+    rescue = instance.get("rescue")
+    return str(rescue["operation_id"] if rescue and not rescue["is_over"] else instance["uuid"])
 
 
 def _running_endpoint(instance: Mapping[str, Any]) -> GuestEndpoint:

@@ -28,6 +28,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from enum import Enum, auto
 from functools import cache
 from importlib import import_module
@@ -311,6 +312,9 @@ class LibvirtConnection:
             definition = read_definition(xml)
             if not definition.domain.owned and domain.isActive():  # its memory may have been saved before its adoption
                 definition = read_definition(xml, domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
+            if definition.is_rescue:  # its disks and its firmware say nothing about the guest
+                own = read_definition(domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
+                definition = replace(own, files=own.files | definition.files, is_rescue=True)
             self._pools_of[uuid] = frozenset(definition.domain.pools)
             with self._event:
                 if (self.events[uuid], self.events[""]) == seen:

@@ -56,6 +56,7 @@ from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
 from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
+from fleet.hypervisor.libvirt.rescue import GuestRescue
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
 from fleet.model import power_limits
@@ -124,6 +125,14 @@ class LibvirtHypervisor(Hypervisor):
             sockets=sockets_folder(self.uri, self.images.folder.parent),
             freeze_seconds=self.freeze_seconds,
         )
+        self._rescue = GuestRescue(
+            link=self._link,
+            storage=self._storage,
+            access=self._access,
+            images=self.images,
+            firmware_descriptors=self.firmware_descriptors,
+            prepare_start=self._prepare_start,
+        )
         self._creation = GuestCreation(
             link=self._link,
             storage=self._storage,
@@ -183,7 +192,13 @@ class LibvirtHypervisor(Hypervisor):
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS]
-            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
+            features += [
+                Feature.LEFTOVERS,
+                Feature.ROOT_POOL,
+                Feature.MOVE_DISK,
+                Feature.MACHINE_CHANGE,
+                Feature.RESCUE,
+            ]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -244,6 +259,7 @@ class LibvirtHypervisor(Hypervisor):
 
     def start(self, uuid: str, progress: Progress = no_progress) -> None:
         self._access.catch_up(uuid)
+        self._rescue.remove_forgotten(uuid)
         power.start(self._link, uuid, self._prepare_start, progress)
 
     def assign(self, spec: DomainSpec) -> None:
@@ -254,6 +270,15 @@ class LibvirtHypervisor(Hypervisor):
 
     def confine_guests(self) -> None:
         self._confinement.apply()
+
+    def rescue(self, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
+        self._rescue.start(spec, progress, cancelled)
+
+    def is_in_rescue(self, uuid: str) -> bool:
+        return self._rescue.is_running(uuid)
+
+    def remove_rescue(self, uuid: str, pool: str) -> None:
+        self._rescue.remove(uuid, pool)
 
     def resume(self, uuid: str) -> None:
         power.resume(self._link, uuid)
@@ -429,6 +454,8 @@ class LibvirtHypervisor(Hypervisor):
         if not spec.is_offline:
             self._access.catch_up(spec.uuid)
         former = self._link.on_domain(spec.uuid, self._link.definition)
+        if former is not None and former.is_rescue:  # a restored ledger may not know that
+            raise refused("the guest runs a rescue system; stop it first")
         OutgoingMigration(
             link=self._link,
             spec=spec,

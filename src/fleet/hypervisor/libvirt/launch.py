@@ -26,12 +26,14 @@ def is_starting(lib: Any, domain: Any) -> bool:
     return tuple(domain.state()) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_STARTING_UP)
 
 
-def boot(link: LibvirtConnection, domain: Any) -> None:
-    """Start a defined domain without saved memory. Use it inside `follow`."""
+def boot(link: LibvirtConnection, domain: Any, rewrite: Callable[[str], str] | None = None) -> None:
+    """Start a defined domain without saved memory. Use it inside `follow`. `rewrite` applies to this start only."""
     lib = link.libvirt
     connection = domain.connect()
     stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_SECURE)
     live_xml = tuned_xml(stored_xml, link.host(connection), native_io=has_room_for_native_io())
+    if rewrite is not None:
+        live_xml = rewrite(live_xml or stored_xml)
     if live_xml is None:
         domain.create()
         return

@@ -224,6 +224,24 @@ class SimulatedHypervisor(Hypervisor):
             if hardware_rules.takes_size(domain, spec):
                 state.resize(spec.uuid, Size(spec.cpus, spec.memory_mb, domain.disk_gb))
 
+    def rescue(self, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
+        self._wait("rescue", "waiting for the rescue system to boot", progress, cancelled)
+        with self._call("rescue", delayed=False) as state:
+            domain = state.get(spec.uuid)
+            if domain.state.holds_capacity and spec.uuid not in state.rescues:
+                raise refused(f"{spec.name} is running; stop it first")
+            state.require_awake(spec.uuid)
+            state.domains[spec.uuid] = replace(domain, state=DomainState.RUNNING, stopped_by=None)
+            state.rescues.add(spec.uuid)
+
+    def is_in_rescue(self, uuid: str) -> bool:
+        return uuid in read_state(self.path).rescues
+
+    def remove_rescue(self, uuid: str, pool: str) -> None:
+        with self._call("remove_rescue") as state:
+            if uuid in state.rescues:
+                state.domains[uuid] = replace(state.get(uuid), state=DomainState.SHUT_OFF, paused_by=None)
+
     def resume(self, uuid: str) -> None:
         domain = read_state(self.path).domains.get(uuid)
         if domain is not None and domain.paused_by:

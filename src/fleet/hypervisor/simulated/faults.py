@@ -27,6 +27,8 @@ Call = Literal[
     "release_disk",
     "delete_disk",
     "move_disk",
+    "rescue",
+    "remove_rescue",
 ]
 Wait = Literal[
     "fetch_image", "shutdown"

@@ -38,6 +38,7 @@ class SimulatedState:
     calls: dict[str, int] = field(default_factory=dict)
     own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
     data_files: dict[str, dict[str, Disk]] = field(default_factory=dict)  # by uuid and name; they can outlast a domain
+    rescues: set[str] = field(default_factory=set)  # the domains that run a rescue system
 
     def get(self, uuid: str) -> Domain:
         if uuid not in self.domains:
@@ -119,6 +120,8 @@ def write_state(path: Path, state: SimulatedState) -> None:
     }
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
+    with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
+    content["rescues"] = sorted(state.rescues & with_process)
     temporary = Path(f"{path}.next")
     temporary.write_bytes(json.dumps(content, default=asdict).encode())
     temporary.replace(path)
@@ -136,6 +139,7 @@ def read_state(path: Path) -> SimulatedState:
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
                 state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
+                state.rescues.update(content.get("rescues", ()))
                 for uuid, files in dict(content.get("data_files", {})).items():
                     state.write_files(uuid, disks_from_json(files))
                 return state

@@ -28,24 +28,24 @@ def recording(db: Source, instance: InstanceView, move: DiskMove, *, charges_spa
     if instance.disk_move is None:  # this raises the revision, which outdates a fork that is being placed
         change = replace(change, pool=root.pool)
     charged = move.with_spare(listed) if charges_spare else listed
-    return Plan(charge=_charge_for(db, instance, charged), changes=(change,))
+    return Plan(charge=exact_charge(db, instance, charged), changes=(change,))
 
 
 def ending(db: Source, instance: InstanceView) -> Plan:
     change = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, disk_move={})
     has_moved = instance.disk_move is not None and instance.disk_move.phase is MovePhase.SWITCHED
     change = replace(change, revises=True) if has_moved else replace(change, voids_work=True)
-    return Plan(charge=_charge_for(db, instance, instance.disks), changes=(change,))
+    return Plan(charge=exact_charge(db, instance, instance.disks), changes=(change,))
 
 
 def spare_release(db: Source, instance: InstanceView) -> ResizeCharge | None:
     """For an operation that ends before its move. In doubt, either copy may turn out to be the disk."""
     if instance.disk_move is None or instance.disk_move.is_in_doubt:
         return None
-    return _charge_for(db, instance, instance.disks)
+    return exact_charge(db, instance, instance.disks)
 
 
-def _charge_for(db: Source, instance: InstanceView, disks: Sequence[Disk]) -> ResizeCharge | None:
+def exact_charge(db: Source, instance: InstanceView, disks: Sequence[Disk]) -> ResizeCharge | None:
     """None: the instance is charged for exactly these disks, or not at all."""
     held = charges.on_node(db, instance.uuid, instance.node_id)
     if held is None:
@@ -56,7 +56,7 @@ def _charge_for(db: Source, instance: InstanceView, disks: Sequence[Disk]) -> Re
         pool = storage_pools.pool_of(holding.name)
         if pool is not None:
             charged.append(Disk(pool, holding.amount, pool))
-    spare_gb = gb_by_pool(disks).total() - gb_by_pool(instance.disks).total()
+    spare_gb = sum(disk.size_gb for disk in disks[len(instance.disks) :])  # a rescue adds none, so a quota counts it
     if gb_by_pool(charged) == gb_by_pool(disks) and spare_gb == held.spare_disk_gb:
         return None
     return replace(disk_charges.charge_for(held, charged, disks), spare_disk_gb=spare_gb)

@@ -34,6 +34,24 @@ FEATURES: Final = (
         remedy="run `fleet quota unset`; a hard claim can limit the namespace instead",
     ),
     _Feature(
+        since="r0027",
+        name="a rescue",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND rescue IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="stop the instance",
+    ),
+    _Feature(
+        since="r0027",
+        name="stored rescues",  # an earlier release cannot list the operations of such an instance
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.kind IN ('rescue', 'end_rescue') ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="after all have ended, run in the database: DELETE FROM operations WHERE kind LIKE '%rescue'",
+    ),
+    _Feature(
         since="r0026",
         name="an evacuation after the fence level `ceph`",  # an earlier release would take the node for off
         users=Sql("""

@@ -13,7 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.quotas import quota_counters
-from fleet.ledger.records.instances import ROOT_POOL, move_of
+from fleet.ledger.records.instances import ROOT_POOL, move_of, rescue_of
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
 from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
 from fleet.model.storage_pools import pool_of
@@ -45,7 +45,7 @@ CHARGED_ELSEWHERE = Sql("""
 """)
 USING_POOLS = Sql(f"""
     SELECT i.uuid, i.disk_gb, {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
-        i.disk_move, ch.disk_gb AS charged_gb, ch.holdings
+        i.disk_move, i.rescue, ch.disk_gb AS charged_gb, ch.holdings
     FROM charges ch JOIN instances i ON i.uuid = ch.instance_uuid
     WHERE ch.role = 'primary'
         AND (JSON_EXTRACT(i.request, '$.data_disks') IS NOT NULL OR JSON_EXTRACT(i.request, '$.pool') IS NOT NULL
@@ -132,13 +132,15 @@ def _disk_differences(conn: Connection) -> Iterator[Difference]:
         listed = gb_by_pool(disks)
         move = move_of(row.disk_move)
         with_spare = gb_by_pool(move.with_spare(disks)) if move else listed
+        rescue = rescue_of(row.rescue)
+        with_rescue = gb_by_pool(rescue.charged(disks)) if rescue else listed
         charged = Counter({DEFAULT_POOL: row.charged_gb})
         for holding in charges.holdings_of(row.holdings):
             pool = pool_of(holding.name)
             if pool is not None:
                 charged[pool] += holding.amount
         for name in sorted({*listed, *charged}):
-            if charged[name] not in {listed[name], with_spare[name]}:
+            if charged[name] not in {listed[name], with_spare[name], with_rescue[name]}:
                 yield Difference(f"charge {row.uuid}", f"GiB in pool {name}", charged[name], listed[name])
 
 

@@ -309,6 +309,7 @@ table(
     column("unconfirmed_disks", JSON, null=True, since=21),
     column("disk_ids", JSON, null=True, since=23),
     column("disk_move", JSON, null=True, since=24),
+    column("rescue", JSON, null=True, since=27),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),

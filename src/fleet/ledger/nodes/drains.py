@@ -22,6 +22,7 @@ from fleet.model.task import Task, TaskState
 RESIDENTS = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, i.state, i.sleeping, i.cpus, i.memory_mb, i.disk_gb, c.holdings,
         {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks,
+        i.rescue IS NOT NULL AS has_rescue,
         EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming') AS is_moving
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY i.memory_mb DESC, i.cpus DESC, i.name, i.uuid
@@ -61,6 +62,7 @@ class NodeResident:
     holdings: str | None  # as stored
     stored_disks: str | None
     is_moving: bool
+    has_rescue: bool = False
 
     @property
     def is_at_rest(self) -> bool:

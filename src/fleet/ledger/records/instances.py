@@ -28,6 +28,7 @@ from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, VOIDING_STEP
 from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
+from fleet.model.rescue import Rescue
 from fleet.model.resources import Amounts
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import GuestSizes, Size
@@ -46,7 +47,7 @@ _COLUMNS = f"""
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
-_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids", "i.disk_move")
+_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids", "i.disk_move", "i.rescue")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
 GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
 LIST = WideSelect(
@@ -63,7 +64,7 @@ GUESTS = Sql(f"""
         {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
         i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb, i.unconfirmed_disks,
         {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
-        i.disk_move IS NOT NULL AS has_disk_move,
+        i.disk_move IS NOT NULL AS has_disk_move, i.rescue,
         (SELECT c.holdings FROM charges c WHERE c.instance_uuid = i.uuid AND c.role = 'primary') AS holdings
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
@@ -111,6 +112,7 @@ CHANGE = Sql(f"""
         [revision = CASE WHEN :voids_work = 1 THEN {_VOIDING_REVISION} ELSE revision END,]
         [unconfirmed_disks = :unconfirmed_disks,] [disk_move = CASE WHEN :disk_move <> '' THEN :disk_move END,]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
+        [rescue = CASE WHEN :rescue <> '' THEN :rescue END,]
         [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
@@ -156,6 +158,7 @@ class InstanceView:
     unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
     disk_ids: DiskIds = field(default_factory=dict)
     disk_move: DiskMove | None = None
+    rescue: Rescue | None = None
 
     @property
     def user_data_sha256(self) -> str | None:
@@ -238,6 +241,10 @@ class InstanceView:
         return self.state is InstanceState.STOPPED and not self.sleeping
 
     @property
+    def is_in_rescue(self) -> bool:
+        return self.rescue is not None and not self.rescue.is_over
+
+    @property
     def pin(self) -> str | None:
         """The node that it belongs on. A pin follows the instance to each new node, except in a maintenance."""
         return (self.request.get("placement") or {}).get("node")
@@ -254,6 +261,12 @@ class InstanceView:
     def ids_with_new(self, disk_names: Iterable[str]) -> DiskIds:
         """Return its `disk_ids` after these disks were made anew."""
         return disk_identity.renewed(self.disk_ids, disk_names, self.uuid, self.updated_at_us)
+
+    def after_rescue(self) -> "InstanceView":
+        """Return the instance as a task that ends its rescue will find it."""
+        if self.is_in_rescue and self.state is InstanceState.RUNNING:
+            return replace(self, state=InstanceState.STOPPED, pause_reason=None, rescue=None)
+        return self if self.rescue is None else replace(self, rescue=None)
 
     def without_pin(self) -> "InstanceView":
         """Return the instance as a move that may override its pin sees it."""
@@ -313,6 +326,7 @@ class InstanceChange:
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     disk_move: Mapping[str, Any] | None = None  # the fields of a `DiskMove`; empty: the move is over
+    rescue: Mapping[str, Any] | None = None  # the fields of a `Rescue`; empty: its disk is gone
     revises: bool | None = None  # raise the revision, so that the domain refuses a replay of this work
     voids_work: bool | None = None  # likewise, for work that ends without success
     optional: bool = False  # write the rest of the plan even if this change does not apply
@@ -370,6 +384,7 @@ def guests(db: Database, node: str) -> list[Guest]:
             hardware=Assignment.of(holdings_of(row["holdings"])),
             data_disks=disks_from_json(_items(row["data_disks"])),
             unconfirmed_disks=_items(row["unconfirmed_disks"]),
+            rescue=rescue_of(row["rescue"]),
         )
         for row in GUESTS.all(db, node=node)
     ]
@@ -427,6 +442,8 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
         disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
     if wanted.disk_move is not None:
         disk["disk_move"] = to_json(wanted.disk_move) if wanted.disk_move else ""
+    if wanted.rescue is not None:
+        disk["rescue"] = to_json(wanted.rescue) if wanted.rescue else ""
     if wanted.disk_ids is not None:
         disk["disk_ids"] = to_json(wanted.disk_ids)
     error = wanted.error and wanted.error[:ERROR_CHARACTERS_MAX]
@@ -437,6 +454,10 @@ def move_of(column: str | None) -> DiskMove | None:
     return DiskMove.from_json(json.loads(column)) if column else None
 
 
+def rescue_of(column: str | None) -> Rescue | None:
+    return Rescue(**json.loads(column)) if column else None
+
+
 def _items(json_array: str | None) -> tuple[Any, ...]:
     return tuple(json.loads(json_array)) if json_array else ()
 
@@ -444,7 +465,11 @@ def _items(json_array: str | None) -> tuple[Any, ...]:
 def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:
     views = {
         row["uuid"]: from_row(
-            InstanceView, row, unconfirmed_disks=_items(row["unconfirmed_disks"]), disk_move=move_of(row["disk_move"])
+            InstanceView,
+            row,
+            unconfirmed_disks=_items(row["unconfirmed_disks"]),
+            disk_move=move_of(row["disk_move"]),
+            rescue=rescue_of(row["rescue"]),
         )
         for row in rows
     }

@@ -16,7 +16,7 @@ AWAKE = Sql("""
             AND o.kind IN ('sleep', 'fork')) AS must_wait
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid JOIN nodes n ON n.id = i.node_id
     WHERE c.node_id IN :nodes AND c.role = 'primary' AND c.sleepy = 1 AND c.gpus = 0 AND i.state = 'running'
-        AND (c.holdings IS NULL OR INSTR(c.holdings, '@') = 0)
+        AND (c.holdings IS NULL OR INSTR(c.holdings, '@') = 0) AND i.rescue IS NULL
         AND i.pause_reason IS NULL AND n.scheduling <> 'draining' AND JSON_EXTRACT(i.request, '$.external') IS NULL
         AND NOT EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.kind <> 'clean'
             AND (o.finished_at IS NULL

@@ -39,6 +39,7 @@ from fleet.services.operations.migration_destinations import (
 )
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
+from fleet.services.operations.submit import require_no_rescue
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
 from fleet.services.scheduling.advice import command_of, scenario_now
 from fleet.services.scheduling.reschedule import leaving_request, resize_request
@@ -97,6 +98,7 @@ def explain_again(
     refit = None
     obstacle = None
     subject = reschedule.subject(ctx, instance_uuid, as_stopped=as_stopped)
+    require_no_rescue(subject.instance)
     if reason is Reason.RESIZE:
         view = subject.instance
         size = view.size._replace(**(target or {}))

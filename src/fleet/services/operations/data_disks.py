@@ -19,8 +19,6 @@ disk is also *unconfirmed*.
 - No migration joins the queue behind a change, because the charge of a moving instance cannot change.
 """
 
-from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -42,6 +40,7 @@ from fleet.services.operations.held_operation import (
     HeldOperation,
     LeaseSeconds,
     Text,
+    end_as_read,
     facts_of,
     operation_call,
 )
@@ -99,7 +98,7 @@ def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | No
     leased = operation.leased
     name = DiskChange.of(leased.params).disk.name
     for _ in range(TRIES_MAX):
-        instance = _instance(operation)
+        instance = operation.charged_instance()
         is_recorded = leased.step == CHANGING_STEP and name in instance.unconfirmed_disks
         if not is_recorded and (obstacle := _obstacle(operation, instance)):
             return _give_up(operation, _after_release(operation, obstacle))
@@ -147,16 +146,10 @@ def _after_release(operation: HeldOperation, ending: Interruption) -> Interrupti
     """The request to release a disk cannot be taken back, and a guest obeys it even if the disk is mounted."""
     if operation.leased.kind is not OperationKind.REMOVE_DISK or _has_begun(operation):
         return ending
-    keeps_running = _instance(operation).state is InstanceState.RUNNING and not stalls.precedes_forced_stop(operation)
+    keeps_running = operation.charged_instance().state is InstanceState.RUNNING and not stalls.precedes_forced_stop(
+        operation
+    )
     return ending._replace(reason=f"{ending.reason}; {MOUNT_AGAIN}") if keeps_running else ending
-
-
-def end_as_read(operation: HeldOperation, end: Callable[[InstanceView], WorkResult]) -> WorkResult:
-    """Repeat an ending whose plan is outdated by any change of the instance, such as a new address."""
-    for _ in range(TRIES_MAX - 1):
-        with suppress(FencedOff):
-            return end(_instance(operation))
-    return end(_instance(operation))
 
 
 def _give_up(operation: HeldOperation, ending: Interruption, *, is_unchanged: bool = False) -> WorkResult:
@@ -204,11 +197,3 @@ def _has_begun(operation: HeldOperation) -> bool:
     if stored is None:
         raise FencedOff
     return stored.step == CHANGING_STEP
-
-
-def _instance(operation: HeldOperation) -> InstanceView:
-    operation.require_charge()
-    instance = operation.instance()
-    if instance is None:
-        raise FencedOff
-    return instance

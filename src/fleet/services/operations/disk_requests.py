@@ -39,6 +39,7 @@ from fleet.services.operations.submit import (
     require_confirmed,
     require_machine,
     require_no_disk_move,
+    require_no_rescue,
     submit,
 )
 from fleet.services.scheduling.disk_admission import admit_disks
@@ -195,6 +196,7 @@ def require_changeable(instance: InstanceView) -> None:
     require_machine(instance)
     if instance.origin is Origin.ADOPTED:
         raise Conflict("fleet does not manage the definition of an adopted guest; change its disks with virsh")
+    require_no_rescue(instance)
     if instance.state not in POWERED:
         problem = f"the instance is {instance.state}; only a running or stopped one can change its disks"
         raise Conflict(problem, state=str(instance.state))

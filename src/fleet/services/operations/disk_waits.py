@@ -14,7 +14,9 @@ START_WAIT_SECONDS_MAX: Final = 600  # a start has no deadline; NFS 4 keeps a de
 _WORDING: Final = {DiskWait.LOCK: WAITS_FOR_LOCK, DiskWait.STORAGE: WAITS_FOR_STORAGE}
 
 
-@operation_call("operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START, OperationKind.REBOOT)
+@operation_call(
+    "operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START, OperationKind.REBOOT, OperationKind.RESCUE
+)
 def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
     """None: a start has waited for long enough, and must fail. An evacuation ends at its deadline instead."""
     if operation.leased.kind is not OperationKind.EVACUATE:

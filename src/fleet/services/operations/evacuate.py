@@ -30,7 +30,7 @@ from fleet.model.operation import (
 )
 from fleet.model.resources import Amounts
 from fleet.services.disk_snapshots import history
-from fleet.services.operations import clean, disk_waits, displaced_disks
+from fleet.services.operations import clean, disk_waits, displaced_disks, end_rescue
 from fleet.services.operations.displaced_disks import Displacement
 from fleet.services.operations.held_operation import (
     OVERDUE,
@@ -204,7 +204,10 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         disk_snapshot=rotation,
         events=tuple(events),
     )
-    return operation.settle(plan)
+    result = operation.settle(plan)
+    if instance.rescue is not None:  # a shared pool still has its disk
+        end_rescue.request(operation.ctx, instance.uuid, "the instance was evacuated")
+    return result
 
 
 def _ids_afterwards(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> DiskIds:

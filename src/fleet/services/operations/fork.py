@@ -48,6 +48,7 @@ from fleet.services.operations.submit import (
     require_confirmed,
     require_machine,
     require_no_disk_move,
+    require_no_rescue,
     settled_sizes,
     unconfirmed_problem,
 )
@@ -96,6 +97,7 @@ def fork(
             source = subject(ctx, source_uuid).instance
             if delete := awaited_copies.waiting_delete(queue):
                 raise Conflict("the instance has an unfinished delete, so it cannot be forked", operation=delete.uuid)
+            require_no_rescue(source)
             require_no_disk_move(source)
             if source.unconfirmed_disks:  # their operation may have ended, or begun, between two of these reads
                 require_confirmed(source, [*queue, *operations.unfinished(ctx.database, source_uuid)])

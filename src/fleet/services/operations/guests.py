@@ -22,7 +22,7 @@ from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.operation import OperationView
 from fleet.model.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
 from fleet.services.base.calls import NodeScope, node_call
-from fleet.services.operations import power, restart, sleep, snapshot_schedule
+from fleet.services.operations import end_rescue, power, restart, sleep, snapshot_schedule
 from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
@@ -115,6 +115,9 @@ def report_state(
     """Record that a domain runs or is shut off, unless an unfinished operation will write its own result."""
     instance = _unchanged(scope, node_id, uuid, as_of_us)
     if instance is None:
+        return
+    if instance.is_in_rescue and not running:  # neither a restart policy nor a host's boot may start the broken root
+        scope.call(end_rescue.report_ended, node_id, uuid, as_of_us)
         return
     change = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=as_of_us)
     where = {"node": instance.node}

@@ -6,6 +6,7 @@ A worker names its lease and reports what its hypervisor did. The plan comes fro
 import inspect
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Concatenate, Final, cast
 
@@ -52,6 +53,7 @@ from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, no
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 from fleet.services.operations.hardware_moves import assignment_on
+from fleet.services.operations.submit import TRIES_MAX
 from fleet.services.scheduling import machine_choice
 
 LEASE_SECONDS_MIN: Final = 1.0
@@ -214,6 +216,13 @@ class HeldOperation:
     def instance(self) -> InstanceView | None:
         return instances.get(self.db, self.instance_uuid)
 
+    def charged_instance(self) -> InstanceView:
+        self.require_charge()
+        instance = self.instance()
+        if instance is None:
+            raise FencedOff
+        return instance
+
     def unfinished(self) -> list[OperationView]:
         return operations.unfinished(self.db, self.instance_uuid)
 
@@ -316,6 +325,14 @@ class HeldOperation:
         for uuid in uuids:
             for following in operations.next_of(self.db, uuid):
                 self.ctx.wake(WakeUp(**following))
+
+
+def end_as_read(operation: HeldOperation, end: Callable[[InstanceView], WorkResult]) -> WorkResult:
+    """Repeat an ending whose plan is outdated by any change of the instance, such as a new address."""
+    for _ in range(TRIES_MAX - 1):
+        with suppress(FencedOff):
+            return end(operation.charged_instance())
+    return end(operation.charged_instance())
 
 
 def voiding(*ended: StoredOperation) -> list[InstanceChange]:

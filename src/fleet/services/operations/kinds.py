@@ -159,6 +159,20 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         waits_behind=_NOTHING,
         instead_of_retry="the worker asks for another repair by itself, within ten minutes",
     ),
+    OperationKind.RESCUE: Kind(
+        module="rescue",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.rescue,
+        waits_behind=_NOTHING,
+        instead_of_retry="a failed rescue has released its disk; rescue the instance again",
+    ),
+    OperationKind.END_RESCUE: Kind(
+        module="end_rescue",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.nothing,
+        waits_behind=_POWER,
+        instead_of_retry="the worker asks for another removal by itself, within ten minutes",
+    ),
     OperationKind.CLEAN: Kind(module="clean", cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
 }
 

@@ -15,7 +15,7 @@ from fleet.model.node import NodeAbilities
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.services.base.context import Context
 from fleet.services.operations import hardware_moves
-from fleet.services.operations.submit import require_confirmed, require_machine
+from fleet.services.operations.submit import require_confirmed, require_machine, require_no_rescue
 
 ONLY_ADMIN_NAMES_NODE: Final = "only the admin chooses the node that an instance moves to"
 
@@ -23,6 +23,7 @@ ONLY_ADMIN_NAMES_NODE: Final = "only the admin chooses the node that an instance
 def require_movable(instance: InstanceView, node: str | None = None) -> None:
     """Raise Conflict if the instance itself rules out a migration."""
     require_machine(instance)
+    require_no_rescue(instance)
     if instance.origin is Origin.ADOPTED:
         raise Conflict(
             "fleet does not manage the disks of an adopted guest; move it with virsh, and its charge follows"

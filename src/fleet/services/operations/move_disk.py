@@ -47,8 +47,8 @@ from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import RECOVERY, Interruption, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import clean, guests
-from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, end_as_read, interruption_of, job_for
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, facts_of, operation_call
+from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, interruption_of, job_for
+from fleet.services.operations.held_operation import HeldOperation, Id, Text, end_as_read, facts_of, operation_call
 from fleet.services.operations.power import POWERED
 from fleet.services.operations.repair_disks import is_repaired_too_often
 from fleet.services.operations.submit import TRIES_MAX, submit

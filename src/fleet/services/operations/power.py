@@ -25,7 +25,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.operations import stalls
+from fleet.services.operations import end_rescue, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -34,6 +34,7 @@ from fleet.services.operations.held_operation import (
     HeldOperation,
     LeaseSeconds,
     Text,
+    end_as_read,
     facts_of,
     operation_call,
 )
@@ -45,6 +46,7 @@ from fleet.services.operations.submit import (
     AcceptedRequest,
     own_instance,
     require_machine,
+    require_no_rescue,
     submit,
 )
 
@@ -116,6 +118,8 @@ def queue_power_change(
         if instance.state not in HAS_GUEST or instance.node_id is None:
             problem = f"the instance is in state {instance.state}; it cannot {kind} now"
             raise Conflict(problem, state=str(instance.state))
+        if _would_boot_rescue(kind, instance, queue):
+            require_no_rescue(instance)
         if is_hard_reboot:
             require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
         last = next((earlier for earlier in reversed(queue) if _decides_power(earlier, kind)), None)
@@ -150,6 +154,14 @@ def queue_power_change(
     raise Conflict(CONTENDED)
 
 
+def _would_boot_rescue(kind: OperationKind, instance: InstanceView, queue: Sequence[OperationView]) -> bool:
+    """A start may resume a paused rescue system, or follow its stop."""
+    if kind is OperationKind.REBOOT:
+        return instance.rescue is not None
+    is_stopping = any(earlier.kind is OperationKind.STOP for earlier in queue)
+    return kind is OperationKind.START and instance.is_in_rescue and not is_stopping and not instance.pause_reason
+
+
 def _replaced_stop(
     queue: Sequence[OperationView], last: OperationView | None, shutdown_seconds: int | None
 ) -> list[Ending]:
@@ -176,6 +188,8 @@ def _decides_power(earlier: OperationView, wanted: OperationKind) -> bool:
 
 def _is_redundant(kind: OperationKind, instance: InstanceView, last: OperationView | None, *, force: bool) -> bool:
     """Whether the queue leads to the wanted state already. `last` is its last operation that changes the power."""
+    if last is None and instance.rescue is not None:
+        return False
     if last is None:
         ends_stopped = instance.shown_state == InstanceState.STOPPED
         ends_halted = instance.sleeping or instance.pause_reason is not None
@@ -206,18 +220,19 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
 
     A forced stop and a hard reboot also end a snapshot, whose copy can take hours. They ask a change of a data disk
-    to give up, because it may be waiting for the guest, a fork or a storage.
+    to give up, because it may be waiting for the guest, a fork or a storage. Any stop cancels a booting rescue.
     """
     if not force:
         why = f"a {kind} was asked for"
-        return [Ending(earlier.uuid, why, optional=True) for earlier in queue if RESTART in earlier.params]
+        restarts = [Ending(earlier.uuid, why, optional=True) for earlier in queue if RESTART in earlier.params]
+        return [*restarts, *(CancelRequest(earlier.uuid) for earlier in queue if earlier.kind is OperationKind.RESCUE)]
     is_stop = kind is OperationKind.STOP
     why = stalls.FORCED_STOP if is_stop else "a hard reboot was asked for"
     changes: list[Ending | CancelRequest] = []
     for earlier in queue:
         if earlier.kind is OperationKind.SNAPSHOT:
             changes.append(Ending(earlier.uuid, why, overtakes=True, optional=True))
-        if earlier.kind in DISK_KINDS:
+        if earlier.kind in {*DISK_KINDS, OperationKind.RESCUE, OperationKind.END_RESCUE}:
             changes.append(CancelRequest(earlier.uuid))
         stops = earlier.kind is OperationKind.STOP
         if earlier.kind not in RESULTS or (stops and earlier.forced) or STALE_MEMORY in earlier.params:
@@ -238,6 +253,7 @@ class PowerJob:
     paused: bool = False
     equipment: Equipment | None = None
     records_cuts: bool = False  # compat(0.3.0): its API lacks the call `power.cutting`
+    rescue_pool: str | None = None  # where a stop removes the disk of a rescue
 
 
 @operation_call("power.begin", *RESULTS)
@@ -270,7 +286,14 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
         return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     may_boot = kind is OperationKind.REBOOT or (kind is OperationKind.START and not paused)
     equipment = equipment_of(operation, instance) if may_boot or instance.sleeping else None
-    return PowerJob(sleeping=instance.sleeping, sizes=sizes, paused=paused, equipment=equipment, records_cuts=True)
+    return PowerJob(
+        sleeping=instance.sleeping,
+        sizes=sizes,
+        paused=paused,
+        equipment=equipment,
+        records_cuts=True,
+        rescue_pool=instance.pool if instance.rescue and kind is OperationKind.STOP else None,
+    )
 
 
 @operation_call("power.cutting", OperationKind.STOP, OperationKind.REBOOT)
@@ -309,10 +332,23 @@ def _must_forced_stop_wait(operation: HeldOperation) -> bool:
 @operation_call("power.done", *RESULTS)
 def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     operation.require_charge()
+    return operation.settle(_result(operation, guest))
+
+
+@operation_call("power.rescue_stopped", OperationKind.STOP)
+def rescue_stopped(operation: HeldOperation, guest: GuestInfo | None, *, is_removed: bool) -> WorkResult:
+    def settle(instance: InstanceView) -> WorkResult:
+        stopped = _result(operation, guest)
+        return operation.settle(end_rescue.with_end(operation.ctx, instance, stopped, is_removed=is_removed))
+
+    return end_as_read(operation, settle)
+
+
+def _result(operation: HeldOperation, guest: GuestInfo | None) -> Plan:
     state, message = RESULTS[operation.leased.kind]
     change = operation.change(states=POWERED, to_state=state, guest=facts_of(guest))
     event = operation.event(message, attempts=operation.leased.attempts)
-    return operation.settle(Plan(changes=(change,), events=(event,)))
+    return Plan(changes=(change,), events=(event,))
 
 
 @operation_call("power.failed", *RESULTS)

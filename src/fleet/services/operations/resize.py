@@ -48,7 +48,7 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import resize_destinations
 from fleet.services.operations.refit import Refit, refit_of, require_no_process
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_no_disk_move
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_no_disk_move, require_no_rescue
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
@@ -122,6 +122,7 @@ def resize_instance(
                 return request.answer(queue[0].uuid, reservation.destination)
             return request.answer(queue[0].uuid, queue[0].node_id)
         require_declared(ctx.database, "custom_resources", resources or {}, known=instance.custom_resources)
+        require_no_rescue(instance)
         require_place_in_queue(OperationKind.RESIZE, queue)
         require_no_disk_move(instance)
         held = larger(instance.size, instance.sizes.current)

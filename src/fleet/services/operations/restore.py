@@ -45,7 +45,6 @@ from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations import awaited_copies, undo
-from fleet.services.operations.data_disks import end_as_read
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     GONE,
@@ -53,6 +52,7 @@ from fleet.services.operations.held_operation import (
     HeldOperation,
     LeaseSeconds,
     Text,
+    end_as_read,
     facts_of,
     facts_with_disk,
     firmware_of,
@@ -68,6 +68,7 @@ from fleet.services.operations.submit import (
     AcceptedRequest,
     own_instance,
     require_no_disk_move,
+    require_no_rescue,
     submit,
 )
 from fleet.services.scheduling.advice import scenario_now
@@ -97,6 +98,7 @@ def restore_instance(
         instance = own_instance(db, uuid, namespace)
         require_own_disk(db, instance)
         snapshot = catalogue.source_for(db, reference, instance.namespace)
+        require_no_rescue(instance)
         _require_replaceable(instance)
         choice = RestoreChoice(snapshot, instance, disks)
         choice.require_allowed()

@@ -13,6 +13,7 @@
 | evacuate            | ends before it needs the storage                     | a lost instance takes no stop         |
 | of a data disk      | ends in its `begin`                                  | the stop's request cancels it         |
 | move of a disk      | its worker undoes it, or leaves a leftover           | the stop's request cancels it         |
+| rescue, end_rescue  | ends; another `end_rescue` removes the disk          | the stop's request cancels it         |
 | migrate             | its source aborts it without the storage             | likewise; after the copy it settles   |
 | delete              | cannot be cancelled                                  | powers the guest off itself           |
 
@@ -23,7 +24,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import REPLACING_STEP, DiskWait, Interruption, MigrationStep, WorkResult
-from fleet.services.operations import clean, disk_waits, migrate, resize, restore, stalls, undo
+from fleet.services.operations import clean, disk_waits, migrate, rescue, resize, restore, stalls, undo
 from fleet.services.operations.held_operation import HeldOperation, Text, current_kind, operation_call
 
 
@@ -63,7 +64,9 @@ def _end_without_storage(operation: HeldOperation, ending: Interruption | None) 
         # Any later request interrupts a sleep, but needs to know whether an earlier attempt has saved the guest.
         case OperationKind.SLEEP if is_asked_for or leased.attempts == 1:
             result = operation.end(*ending)
-        case OperationKind.SNAPSHOT:
+        case OperationKind.RESCUE:
+            result = rescue.give_up(operation, ending, is_removed=False)
+        case OperationKind.SNAPSHOT | OperationKind.END_RESCUE:
             result = operation.end(*ending)
         case OperationKind.RESIZE if not leased.refits:
             result = resize.end_unreported(operation, ending)

@@ -19,6 +19,7 @@ from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.model.sizes import GuestSizes
+from fleet.names import qualified
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
 
@@ -71,7 +72,16 @@ def require_no_disk_move(instance: InstanceView) -> None:
         raise Conflict(f"the move of disk {move.disk} to pool {move.to_pool} is unfinished; wait for it")
 
 
+def require_no_rescue(instance: InstanceView) -> None:
+    if instance.is_in_rescue:
+        stop = f"fleet instance stop {qualified(instance.namespace, instance.name)}"
+        raise Conflict(f"the instance is in a rescue; `{stop}` ends it")
+    if instance.rescue is not None:
+        raise Conflict("the instance's rescue is ending; wait until its node has removed the temporary disk")
+
+
 def require_confirmed(instance: InstanceView, queue: Sequence[OperationView]) -> None:
+    require_no_rescue(instance)
     require_no_disk_move(instance)
     if problem := unconfirmed_problem(instance, queue):
         raise Conflict(problem)

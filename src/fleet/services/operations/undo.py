@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from uuid import UUID, uuid5
 
-from fleet.ledger.capacity import disk_charges, disk_moves, guest_sizes
+from fleet.ledger.capacity import disk_charges, disk_moves, guest_sizes, rescues
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges
 from fleet.ledger.records import instances, migration
@@ -121,6 +121,11 @@ def move_disk(db: Database, operation: OperationView, why: str) -> Plan | None:
     if instance is None or instance.disk_move is None or RECOVERY in operation.params:
         return Plan()
     return disk_moves.ending(db, instance) if instance.disk_move.phase is MovePhase.REQUESTED else None
+
+
+def rescue(db: Database, operation: OperationView, why: str) -> Plan | None:
+    instance = instances.get(db, operation.instance_uuid)
+    return None if operation.was_leased or instance is None else rescues.ending(db, instance)
 
 
 def restore(db: Database, operation: OperationView, why: str) -> Plan | None:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from fleet.ledger.capacity import disk_moves
+from fleet.ledger.capacity import disk_moves, rescues
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
@@ -116,8 +116,8 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     if instance.is_off and instance.error and not unrequested_stop(ctx.database, uuid):
         events.append(Event("instance", uuid, FAILED_BEFORE_LOSS, {"error": instance.error}, "warning"))
     return Plan(
-        charge=disk_moves.spare_release(ctx.database, instance),
-        changes=(lost, *voiding(*queue), *endings),
+        charge=disk_moves.spare_release(ctx.database, instance) or rescues.release(ctx.database, instance),
+        changes=(rescues.marked_over(lost, instance), *voiding(*queue), *endings),
         events=tuple(events),
     )
 
@@ -151,6 +151,8 @@ def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
             state = KINDS[operation.kind].lost_as
             if state is not None and operation.cancel_requested_at is None:
                 return state
+    if instance.is_in_rescue:
+        return InstanceState.STOPPED
     return SLEEPING if instance.sleeping else instance.state  # a pause has ended with the node's power
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from fleet.ledger.capacity import rescues
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import blocks
 from fleet.ledger.nodes.node_registry import NodeView
@@ -94,7 +95,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     lost = replace(as_read, to_state=state, error=why, guest={}, next_size=resize.unreported_sizes(instance, here))
     return Plan(
         charge=ReleaseCharges(uuid, {"lost": True}),
-        changes=(lost, *_ended(pointless, why)),
+        changes=(rescues.marked_over(lost, instance), *_ended(pointless, why)),
         events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by),),
     )
 

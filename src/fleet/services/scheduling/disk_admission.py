@@ -84,6 +84,7 @@ def growth_request(ctx: Context, current: ChargedInstance, disks: Sequence[Disk]
     body["cpu_features"] = reschedule.scarce_cpu_features(ctx, current.instance)
     root, *data_disks = disks
     body["pool"] = root.pool
+    body["disk_gb"] += root.size_gb - current.instance.disk_gb
     body["data_disks"] = as_stored(data_disks)
     body["destinations"] = [current.node]
     added = Amounts(disk_gb=gb_by_pool(disks)[DEFAULT_POOL] - gb_by_pool(current.instance.disks)[DEFAULT_POOL])

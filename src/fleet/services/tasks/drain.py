@@ -1,4 +1,4 @@
-"""Draining a node: migrate what can move, wait for room, and never stop a guest.
+"""Draining a node: migrate what can move, wait for room, and stop no guest but a rescue system.
 
 Each step compares the task with the node's charges, so it also handles instances that arrive or leave by other means.
 """
@@ -26,7 +26,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.inventory import nodes
-from fleet.services.operations import migrate, snapshot_schedule
+from fleet.services.operations import end_rescue, migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import allowed_destinations, offline_pool_problem
@@ -138,6 +138,9 @@ def step(ctx: Context, task: Task) -> None:
         return
     snapshot_schedule.cancel_among(ctx, operations.open_on(ctx.database, node.node_id, OperationKind.SNAPSHOT), task.by)
     residents = {resident.uuid: resident for resident in leaving(ctx, task, node.node_id)}
+    for resident in residents.values():
+        if resident.has_rescue:
+            end_rescue.request(ctx, resident.uuid, "its node is being drained", by=task.by)
     changed = list(_corrections(task, residents))
     if changed:
         if not steps.save(ctx, task, *changed):
@@ -298,6 +301,8 @@ def _foresee(
                 if warnings and "planned" in move.details:  # no operator has seen them in a preview
                     return replace(move, state=MoveState.WAITING, why="; ".join(warnings)), None
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
+                if resident.has_rescue:
+                    planned = replace(planned, why="; ".join(["its rescue ends, and it stays stopped", *warnings]))
                 return planned, [result] if warnings else among
             why = steps.in_words(result, resident)
         if needed:

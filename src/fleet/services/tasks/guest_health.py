@@ -84,6 +84,8 @@ class GuestHealth:
                 return self._off_without_request(instance)
             is_coming = bool(guest.unfinished(OperationKind.EVACUATE))
             return None if instance.lost_from == SLEEPING else Down("was lost with its node", may_pass=is_coming)
+        if instance.is_in_rescue:
+            return Down("is in a rescue")
         is_starting = instance.state is InstanceState.CREATING or bool(guest.unfinished(*_BOOTING))
         if instance.node_missing and (is_starting or instance.state is InstanceState.RUNNING):
             return Down("has a node that is missing")

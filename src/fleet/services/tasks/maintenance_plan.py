@@ -107,7 +107,8 @@ class Planner:
 
     def _read(self, uuids: Collection[str]) -> Iterator[InstanceView]:
         for chunk in chunks(sorted(uuids), steps.INSTANCES_PER_READ):
-            yield from instances.listing(self._ctx.database, None, len(chunk), uuids=chunk)
+            for instance in instances.listing(self._ctx.database, None, len(chunk), uuids=chunk):
+                yield instance.after_rescue()
 
     def _why_unmovable(self, instance: InstanceView) -> str | None:
         if instance.is_on_pin and not self._ignore_pins:

@@ -15,6 +15,7 @@ from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, WAIVED, Maintenance
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import MoveState, Task, TaskState
 from fleet.services.base.context import Context
+from fleet.services.operations import end_rescue
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.node_queries import domains_if_answering
 from fleet.services.operations.power import queue_power_change
@@ -107,6 +108,11 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     if drain and drain.state is TaskState.DONE and not drains.is_drained(ctx.database, node.node_id, drain):
         ctx.database.unit(lambda conn: maintenance_nodes.drain_again(conn, member, drain, ctx.new_uuid()))
         return None
+    rescued = [resident for resident in drains.residents(ctx.database, node.node_id) if resident.has_rescue]
+    for resident in rescued:
+        end_rescue.request(ctx, resident.uuid, "its node is in a maintenance", by=BY)
+    if any(resident.state == InstanceState.RUNNING for resident in rescued):
+        return f"it waits for the rescue of {steps.listed([resident.name for resident in rescued])} to end"
     domains = domains_if_answering(ctx, node.node_id)
     if domains is None:
         return SILENT

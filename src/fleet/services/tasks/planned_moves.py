@@ -116,7 +116,7 @@ class Survey:
             reason = "unable to migrate"
         if reason:
             self.staying[uuid] = reason
-        if instance.is_off:
+        if instance.after_rescue().is_off:
             self.off.add(uuid)
         return Resident(
             record=record,

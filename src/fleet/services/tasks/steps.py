@@ -136,6 +136,8 @@ def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None
 
 
 def as_seen_by(task: Task, instance: InstanceView) -> InstanceView:
+    if task.kind is TaskKind.DRAIN:
+        instance = instance.after_rescue()
     return instance.without_pin() if task.details.get("ignore_pins") else instance
 
 

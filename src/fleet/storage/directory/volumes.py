@@ -37,6 +37,7 @@ from fleet.storage.volume import PendingVolume, Volume
 
 _COPY_SUFFIX: Final = ".draft"
 _MARKER_SUFFIX: Final = ".mark"
+_RESCUE_DISK: Final = "rescue.qcow2"
 
 
 class DirectoryVolumes(GuestVolumes):
@@ -71,6 +72,14 @@ class DirectoryVolumes(GuestVolumes):
         path = path_for(self.folder, name, own_disk=restored, base=image)
         write_blank(path, size_gb, image)
         return Volume.of_file(path, image, direct_io=_allows_direct_io(path, image))
+
+    def create_rescue(self, size_gb: int, image: Path | None, progress: Progress, cancelled: Cancelled) -> Volume:
+        path = self.folder / _RESCUE_DISK
+        write_blank(path, size_gb, image)
+        return Volume.of_file(path, image, direct_io=_allows_direct_io(path, image))
+
+    def delete_rescue(self) -> None:
+        (self.folder / _RESCUE_DISK).unlink(missing_ok=True)
 
     def make_durable(self) -> None:
         sync_folder(self.folder)

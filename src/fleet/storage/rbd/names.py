@@ -4,6 +4,7 @@
 |-----------------------------|------------------------------------------------------|
 | `disk`, `disk.own`          | the root disk, from its image or from a snapshot     |
 | `data.NAME`                 | a data disk                                          |
+| `rescue`                    | the temporary disk of a rescue                       |
 | `nvram.GENERATION.DIGEST`   | a copy of the UEFI variables                         |
 | `mark.MARKER`               | a marker                                             |
 | `copy.TAG`                  | the unfinished copy for a fork                       |
@@ -22,6 +23,7 @@ from fleet.model.disks import ROOT
 IMAGE_DISK: Final = "disk"
 OWN_DISK: Final = "disk.own"
 DATA: Final = "data."
+RESCUE: Final = "rescue"
 NVRAM: Final = "nvram."
 MARK: Final = "mark."
 COPY: Final = "copy."

@@ -25,7 +25,18 @@ from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.forks import Origin, RbdClone
 from fleet.storage.rbd.images import RbdImages
-from fleet.storage.rbd.names import COPY, IMAGE_DISK, INCOMING, MARK, ORIGIN, OWN_DISK, GuestImage, disk_of, part_for
+from fleet.storage.rbd.names import (
+    COPY,
+    IMAGE_DISK,
+    INCOMING,
+    MARK,
+    ORIGIN,
+    OWN_DISK,
+    RESCUE,
+    GuestImage,
+    disk_of,
+    part_for,
+)
 from fleet.storage.rbd.parts import Parts
 from fleet.storage.rbd.staging import StagedImages, displaced_part
 from fleet.storage.volume import PendingVolume, Volume
@@ -85,6 +96,17 @@ class RbdVolumes(GuestVolumes):
         else:
             is_new = self._bases.ensure_clone(self._parts.name(part), size_gb * GIB, image, progress, cancelled)
         return replace(self._volume(part), is_new=is_new)
+
+    @shared_listings()
+    def create_rescue(self, size_gb: int, image: Path | None, progress: Progress, cancelled: Cancelled) -> Volume:
+        if image is None:
+            self._images.ensure(self._parts.name(RESCUE), size_gb * GIB)
+        else:
+            self._bases.ensure_clone(self._parts.name(RESCUE), size_gb * GIB, image, progress, cancelled)
+        return self._volume(RESCUE)
+
+    def delete_rescue(self) -> None:
+        self._parts.remove(self._parts.listed(RESCUE, anew=True))
 
     def make_durable(self) -> None:
         """Ceph confirms only durable writes."""

@@ -75,7 +75,7 @@ const remove = ({ uuid, name, state }, disk) => ({
   run: async () => follow(await request("DELETE", `/instances/${uuid}/disks/${disk.name}`), "the removal"),
 });
 
-const canChange = (instance) => SETTLED.includes(instance.state) && !instance.disk_move;
+const canChange = (instance) => SETTLED.includes(instance.state) && !instance.disk_move && !instance.rescue;
 
 export const moveRootButton = (instance) =>
   canChange(instance) &&

@@ -3,7 +3,7 @@
 import { idempotentPost, may, post, queryString, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, duration, heading, size } from "../lib/format.js";
-import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY } from "../lib/types.js";
+import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY, SSH_KEYS } from "../lib/types.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { button, notice, warningsOf } from "../ui/widgets.js";
@@ -40,6 +40,15 @@ const reboot = ({ node, panicked }) => ({
     hard && notice("warn", "The guest loses what it has not saved."),
     el("p", `The guest restarts on ${node}.`),
   ],
+});
+
+const rescue = ({ image, pool }) => ({
+  intro: "The guest boots from a temporary disk, and gets its own disks beside it. A stop ends the rescue.",
+  fields: [
+    { name: "image", label: "Image", suggest: "/images", value: image, required: true },
+    { name: "ssh_keys", label: "SSH keys", type: SSH_KEYS, hint: "One public key per line. Default: the instance's." },
+  ],
+  preview: () => el("p", `The temporary disk is charged in the pool ${pool} until the rescue ends.`),
 });
 
 const migrate = ({ uuid, node, state, placement }) => ({
@@ -156,17 +165,18 @@ export function instanceActions(instance) {
   };
   const exists = !["deleting", "deleted"].includes(state);
   const hasGuest = SETTLED.includes(state) && !external;
-  const canCopy = hasGuest && origin !== "adopted";
+  const canCopy = hasGuest && origin !== "adopted" && !instance.rescue;
   const hasDevices = gpus > 0 || instance.hardware?.devices.length > 0;
   // These two have no guest left that could continue.
   const canResume = state === "paused" && !["panicked", "shutting_down"].includes(instance.pause_reason);
   return [
     hasGuest && state !== "running" && !canResume && offer("start", start),
     hasGuest && canResume && offer("resume", resume, "POST /instances/{uuid}/start"),
-    hasGuest && state !== "stopped" && offer("stop", stop),
-    hasGuest && ["running", "paused"].includes(state) && offer("reboot", reboot),
+    hasGuest && (state !== "stopped" || Boolean(instance.rescue)) && offer("stop", stop),
+    hasGuest && ["running", "paused"].includes(state) && !instance.rescue && offer("reboot", reboot),
+    canCopy && state === "stopped" && offer("rescue", rescue),
     canCopy && (!hasDevices || state === "stopped") && offer("migrate", migrate),
-    ["running", "stopped"].includes(state) && origin !== "adopted" && offer("resize", resize),
+    ["running", "stopped"].includes(state) && origin !== "adopted" && !instance.rescue && offer("resize", resize),
     canCopy && !hasDevices && offer("fork", fork),
     exists && offer("update", update, "PATCH /instances/{uuid}"),
     exists && !instance.protected && offer("delete", remove, "DELETE /instances/{uuid}"),

@@ -29,7 +29,7 @@ export function takeSnapshotButton(instance) {
       ),
     run: async (body) => followOperation(await send(`/instances/${uuid}/snapshots`, body)),
   };
-  const isAllowed = SETTLED.includes(state) && may("POST /instances/{uuid}/snapshots");
+  const isAllowed = SETTLED.includes(state) && !instance.rescue && may("POST /instances/{uuid}/snapshots");
   return isAllowed && button("Take snapshot", () => openAction(dialog));
 }
 

@@ -33,6 +33,7 @@ const OPERATIONS = {
   remove_disk: "removal of a disk",
   move_disk: "move of a disk",
   repair_disks: "repair of the disks",
+  end_rescue: "end of the rescue",
   clean: "clean-up",
 };
 const operation = (kind = "operation") => OPERATIONS[kind] ?? words(kind);
@@ -180,6 +181,10 @@ export const INSTANCES = {
     `The disk${named(name)} is now ${snapshot ? "part of" : "left out of"} snapshots`,
   "disk remove requested": ({ disk: name }) => `The removal of the disk${named(name)} was requested`,
   "disk removed": ({ disk: name, size_gb: gib }) => `The disk${named(name)}${ofSize(gib)} was removed with its data`,
+  "instance rescue requested": ({ image }) => `A rescue${phrase(" with the image ")(image)} was requested`,
+  "rescue system started": ({ node }) => `The rescue system started${on(node)}`,
+  "end of the rescue requested": ({ cause }) => `The end of the rescue was requested${phrase(", because ")(cause)}`,
+  "rescue ended": () => "The rescue ended, and its temporary disk was freed",
   "disk move requested": ({ disk: name, pool }) =>
     `A move of the disk${named(name)}${phrase(" to the pool ")(pool)} was requested`,
   "disk moved": ({ disk: name, pool }) => `The disk${named(name)} was moved${phrase(" to the pool ")(pool)}`,

@@ -31,7 +31,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
     listed_disks,
     put_disk,
 )
-from fleet.hypervisor.libvirt.xml.elements import metadata_of, remove
+from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus, carrier_xml
 from fleet.hypervisor.libvirt.xml.rate_limits import limit_disk, limits_in
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable, tune_disk, uses_io_thread
@@ -82,6 +82,7 @@ def attach(lib: Any, domain: Any, storage: GuestStorage) -> tuple[str, ...]:
         element = element_of(stored_tree(lib, domain), defined.name)
         if element is not None:
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
+            find_or_add(element, "serial").text = defined.name  # a rescue system finds the root disk by it
             if is_tunable(live):
                 tune_disk(element, io_thread=uses_io_thread(live), native_io=has_room_for_native_io())
             limit_disk(element, limits_in(metadata_of(live)))  # all disks of a group must agree

@@ -41,6 +41,9 @@ class GuestLeftovers:
         volumes = self.storage.online(uuid, [pool])[pool]
         aside = volumes.aside(suffix)
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
+            volumes.delete_rescue()
+            if pool == DEFAULT_POOL:
+                self.storage.home(uuid).delete_rescue()
             if pool == DEFAULT_POOL and not volumes.names() and self.storage.home(uuid).is_bare():
                 volumes.delete_all()
             else:

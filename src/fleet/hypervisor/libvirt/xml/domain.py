@@ -34,6 +34,7 @@ from fleet.model.sizes import MEMORY_STEP_MB, Size
 from fleet.model.stored_request import StoredRequest
 
 STATS_SECONDS: Final = 10
+RESCUE_MARK: Final = "rescue"  # in the metadata of a live definition
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
 VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
 # An interface's type is also the name of its source attribute.
@@ -63,6 +64,7 @@ class ParsedDomain:
     machine: str
     has_panic_device: bool
     is_tunable: bool
+    is_rescue: bool
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
@@ -101,20 +103,8 @@ def domain_xml(
     kind = add(system, "type", text="hvm", arch=host.arch)
     if host.machine:
         kind.set("machine", spec.machine or host.machine)
-    if files.uefi is not None:
-        add(system, "loader", text=str(files.uefi.code), readonly="yes", secure="no", type="pflash")
-        add(system, "nvram", text=str(files.uefi.variables))
-    if files.kernel is not None:
-        add(system, "kernel", text=str(files.kernel))
-        if files.initrd is not None:
-            add(system, "initrd", text=str(files.initrd))
-        # With memory slots, Linux reserves 64 MiB of bounce buffers. virtio needs none, and a small guest would panic.
-        has_devices = spec.gpus or spec.hardware.groups
-        buffers = " swiotlb=128" if spec.request.get("max_memory_mb") and not has_devices else ""
-        serial_port = "ttyAMA0" if host.arch == AARCH64 else "ttyS0"
-        add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{buffers}")
-    else:
-        add(system, "boot", dev="hd")
+    has_devices = spec.gpus or spec.hardware.groups
+    add_boot(system, host, files, saves_buffers=bool(spec.request.get("max_memory_mb")) and not has_devices)
     add(add(domain, "features"), "acpi")
     if host.machine:
         cpu = add(domain, "cpu")
@@ -145,6 +135,22 @@ def domain_xml(
     put_limits(domain)
     add_ports(devices, kind.get("machine", ""))
     return ET.tostring(domain, encoding="unicode")
+
+
+def add_boot(system: ET.Element, host: Host, files: GuestFiles, *, saves_buffers: bool) -> None:
+    if files.uefi is not None:
+        add(system, "loader", text=str(files.uefi.code), readonly="yes", secure="no", type="pflash")
+        add(system, "nvram", text=str(files.uefi.variables))
+    if files.kernel is not None:
+        add(system, "kernel", text=str(files.kernel))
+        if files.initrd is not None:
+            add(system, "initrd", text=str(files.initrd))
+        # With memory slots, Linux reserves 64 MiB of bounce buffers. virtio needs none, and a small guest would panic.
+        buffers = " swiotlb=128" if saves_buffers else ""
+        serial_port = "ttyAMA0" if host.arch == AARCH64 else "ttyS0"
+        add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{buffers}")
+    else:
+        add(system, "boot", dev="hd")
 
 
 def set_size(domain: ET.Element, size: Size, request: StoredRequest, host: Host) -> None:
@@ -286,6 +292,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         machine="" if kind is None else kind.get("machine", ""),
         has_panic_device=domain.find("devices/panic") is not None,
         is_tunable=is_tunable(domain),
+        is_rescue=RESCUE_MARK in metadata,
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))
             for interface in domain.iterfind("devices/interface")

@@ -11,6 +11,7 @@ down_revision = "r0026"
 
 def upgrade() -> None:
     op.add_column("namespaces", Column("ceilings", JSON, nullable=True))
+    op.add_column("instances", Column("rescue", JSON))
     op.create_table(
         "group_turns",
         Column("namespace", String(63), primary_key=True),
@@ -38,3 +39,4 @@ def downgrade() -> None:
     op.drop_table("namespace_quotas")
     op.drop_column("namespaces", "ceilings")
     op.drop_table("group_turns")
+    op.drop_column("instances", "rescue")

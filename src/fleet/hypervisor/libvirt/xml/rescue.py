@@ -1,0 +1,46 @@
+"""The live definition of a guest in a rescue. Its stored definition never changes."""
+
+from typing import Final
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, set_volume
+from fleet.hypervisor.libvirt.xml.domain import RESCUE_MARK, GuestFiles, add_boot
+from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
+from fleet.model.disks import ROOT
+from fleet.model.driver_errors import refused
+from fleet.storage.volume import Volume
+
+RESCUE_TARGET: Final = DATA_TARGETS[-1]  # the own disks keep their targets
+
+
+def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles) -> str:
+    """Return a definition without the guest's own disks. The volume gets the root disk's address and limits."""
+    domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
+    metadata_of(domain)[RESCUE_MARK] = "yes"
+    disk = element_of(domain, ROOT)
+    seed = domain.find(f"devices/disk/target[@dev='{SEED_TARGET}']/..")
+    if disk is None or seed is None:
+        raise refused("the guest's definition lacks its root disk or its seed")
+    set_volume(disk, volume)
+    find_or_add(disk, "target").set("dev", RESCUE_TARGET)
+    remove(seed, "source")
+    add(seed, "source", file=str(files.seed))
+    remove(domain, "devices/disk")
+    [devices] = domain.findall("devices")
+    devices.extend([disk, seed])
+    if devices.find("controller[@model='pcie-root']") is not None:
+        add(devices, "controller", type="pci", model="pcie-root-port")  # for the own root disk
+
+    [system] = domain.findall("os")
+    system.attrib.pop("firmware", None)
+    system[:] = system.findall("type")
+    has_memory_slots = domain.find("maxMemory") is not None
+    add_boot(system, host, files, saves_buffers=has_memory_slots and devices.find("hostdev") is None)
+    remove(domain, "os/boot", "devices/*/boot")
+    add(disk, "boot", order="1")
+
+    # A second boot would see the own disks, and could take the broken root for its own.
+    find_or_add(domain, "on_reboot").text = "destroy"
+    find_or_add(domain, "on_crash").text = "destroy"
+    return ET.tostring(domain, encoding="unicode")

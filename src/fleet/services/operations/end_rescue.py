@@ -1,0 +1,129 @@
+"""Ending a rescue. The operation `end_rescue` shuts a rescue system down, and removes its disk.
+
+It never stops a guest that runs its own system, so it is also safe after a restore of the ledger.
+
+| cause                                        | the disk is removed by                          | its charge goes     |
+|----------------------------------------------|-------------------------------------------------|---------------------|
+| a stop; a failed or cancelled rescue         | that operation, or else by an `end_rescue`      | with the removal    |
+| a power-off, reboot or crash; a host's boot  | an `end_rescue` that the node's report causes   | likewise            |
+| a drain or a maintenance                     | their `end_rescue`                              | likewise            |
+| a delete                                     | the delete                                      | likewise            |
+| a fence                                      | the node that returns, and the guest's new node | with the fence      |
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.capacity import rescues
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import CancelRequest, NewOperation
+from fleet.model.features import Feature
+from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.operation import WorkResult
+from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.context import Context
+from fleet.services.base.features import has_feature
+from fleet.services.operations.held_operation import HeldOperation, Id, Text, end_as_read, facts_of, operation_call
+from fleet.services.operations.submit import submit
+from fleet.services.scheduling.reschedule import PLACEABLE
+
+ATTEMPTS_MAX: Final = 9  # with backoff they take three minutes; Ceph counts a killed QEMU as a client for a while
+REST_SECONDS: Final = 600  # after a failure
+SYSTEM_ENDED: Final = "the rescue system no longer runs"
+
+
+def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None, by: str = "") -> None:
+    """Take the next step towards the end of the instance's rescue, if any. The caller repeats this until then."""
+    db = ctx.database
+    queue = operations.unfinished(db, uuid)
+    instance = instances.get(db, uuid)
+    if instance is None or instance.rescue is None or instance.state not in PLACEABLE:
+        return
+    if as_of_us not in {None, instance.updated_at_us}:
+        return
+    requested = Plan(events=(Event("instance", uuid, "end of the rescue requested", {"cause": cause}, by=by),))
+    for earlier in queue:
+        if earlier.kind is OperationKind.RESCUE and earlier.cancel_requested_at is None:
+            submit(ctx, replace(requested, changes=(CancelRequest(earlier.uuid),)))
+    if queue or _has_just_failed(db, uuid):
+        return
+    # compat(0.3.0): after an evacuation to its worker, a shared pool keeps the disk until the instance's delete.
+    is_out_of_reach = not has_feature(db, instance.node, Feature.RESCUE)
+    submit(ctx, with_end(ctx, instance, requested, is_removed=is_out_of_reach))
+
+
+def _has_just_failed(db: Database, uuid: str) -> bool:
+    for latest in operations.listing(db, 1, instance=uuid):
+        if latest.kind is OperationKind.END_RESCUE and latest.state is OperationState.FAILED:
+            return now_us(db) - latest.updated_at < REST_SECONDS * 1_000_000
+    return False
+
+
+def with_end(ctx: Context, instance: InstanceView, plan: Plan, *, is_removed: bool) -> Plan:
+    """Add the end of the rescue to a plan, or the operation that leads to it. The instance must be as it was read."""
+    if instance.rescue is None or instance.state not in PLACEABLE or instance.node_id is None:
+        return plan
+    if is_removed:
+        ending = rescues.ending(ctx.database, instance)
+        events = (*plan.events, Event("instance", instance.uuid, "rescue ended", {"node": instance.node}))
+        return replace(plan, charge=ending.charge, changes=(*ending.changes, *plan.changes), events=events)
+    as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
+    removal = NewOperation(
+        uuid=ctx.new_uuid(),
+        kind=OperationKind.END_RESCUE,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=instance.node_id,
+        attempts_max=ATTEMPTS_MAX,
+    )
+    return replace(plan, changes=(rescues.marked_over(as_read, instance), *plan.changes), operation=removal)
+
+
+@node_call("end_rescue.request")
+def report_ended(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
+    """The node runs no rescue system for the instance. That says nothing while an operation is open."""
+    scope.require(node_id)
+    instance = instances.get(scope.db, uuid)
+    if instance is not None and instance.node_id == node_id and not operations.unfinished(scope.db, uuid):
+        request(scope.ctx, uuid, SYSTEM_ENDED, as_of_us=as_of_us)
+
+
+@dataclass(frozen=True, slots=True)
+class EndJob:
+    pool: str  # of the root disk
+    shutdown_seconds: int
+
+
+@operation_call("end_rescue.begin", OperationKind.END_RESCUE)
+def begin(operation: HeldOperation) -> EndJob | WorkResult:
+    interruption = operation.interruption()
+    if interruption is not None:
+        return operation.end(*interruption)
+    if operation.is_blocked():
+        return operation.wait_while(operation.is_blocked)
+    instance = operation.instance()
+    if instance is None or instance.rescue is None or instance.node_id != operation.leased.node_id:
+        return operation.settle(Plan())  # a stop before it has done the work
+    return EndJob(instance.pool, instance.shutdown_seconds)
+
+
+@operation_call("end_rescue.done", OperationKind.END_RESCUE)
+def done(operation: HeldOperation, guest: GuestInfo | None, *, is_off: bool) -> WorkResult:
+    def settle(instance: InstanceView) -> WorkResult:
+        change = operation.change(states=PLACEABLE, guest=facts_of(guest))
+        if is_off and instance.state is InstanceState.RUNNING:
+            change = replace(change, to_state=InstanceState.STOPPED)
+        return operation.settle(with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True))
+
+    return end_as_read(operation, settle)
+
+
+@operation_call("end_rescue.failed", OperationKind.END_RESCUE)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    return operation.end(*operation.ending(error))
