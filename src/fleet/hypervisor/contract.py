@@ -427,6 +427,13 @@ class Hypervisor(Protocol):
         """For each shared pool with disks of the guest, return the `marker_key` of other nodes that may use them."""
         return {}
 
+    def change_networks(self, uuid: str, record: DomainRecord) -> bool:
+        """Give a domain the interfaces and the seed for a record that has `interfaces`. Return whether it has them.
+
+        Nothing changes if it has a process, saved memory or a later record. `write_record` changes only the filters.
+        """
+        return self.read_record(uuid) is not None
+
     def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
         """Show the other nodes of these pools, through `foreign_markers`, that this node has the domain."""
         return

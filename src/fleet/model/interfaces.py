@@ -22,6 +22,7 @@ from fleet.model.fixed_addresses import without_prefix
 from fleet.model.stored_request import StoredRequest
 
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
+SEED_VERSION_MAX: Final = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

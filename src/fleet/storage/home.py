@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from fleet.storage.files import make_folder, write_once
+from fleet.storage.files import make_folder, rename_durably, write_once
 
 CONSOLE_LOG: Final = "console.log"
 VARIABLES: Final = "nvram.fd"
@@ -46,6 +46,14 @@ class GuestHome:
         write_once(self.seed, lambda path: path.write_bytes(seed))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             self.console.touch(exist_ok=False)
+
+    def replace_seed(self, seed: bytes) -> None:
+        temporary = self.seed.with_suffix(".new")
+        with temporary.open("wb") as file:
+            file.write(seed)
+            file.flush()
+            os.fsync(file.fileno())
+        rename_durably(temporary, self.seed)
 
     def is_bare(self) -> bool:
         """Whether it has only a seed, console logs and empty markers, because the guest's disks are elsewhere."""

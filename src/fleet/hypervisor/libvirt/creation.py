@@ -20,6 +20,7 @@ from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.host import Host, has_network, has_room_for_native_io
+from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
@@ -56,6 +57,10 @@ class GuestCreation:
             raise refused(f"the PCI address of {', '.join(unknown) or 'its GPUs'} is not known on this node")
         networks = {network.name: network for network in self.networks}
         names = spec.networks or list(networks)[:1]
+        addressed = {
+            *spec.request.get("fixed_addresses", ()),
+            *(one.network for one in spec.interfaces if one.addresses),
+        }
 
         def check(connection: Any) -> Host | None:
             if self._already_created(connection, spec):
@@ -71,8 +76,9 @@ class GuestCreation:
                 if network is None or not has_network(connection, network):
                     source = f" ({network.kind}:{network.source})" if network else ""
                     raise refused(f"this node has no network {name}{source}")
-                if network.kind is NetworkKind.USER and name in spec.request.get("fixed_addresses", ()):
+                if network.kind is NetworkKind.USER and name in addressed:
                     raise unfit_request(f"{name} is a `user` network on this node, which allows no fixed addresses")
+            filters.define_for(connection, spec.request)
             return host
 
         launch.await_earlier(self.link, spec.uuid, progress)
@@ -90,6 +96,7 @@ class GuestCreation:
         if self.link.has_domain(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         saved_variables.drop_local_folders(self.storage, spec.uuid)  # of an earlier stay
+        self.link.call(partial(filters.define_for, request=spec.request))
         with self._holding_image(spec, progress) as image:
             confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
             unshared = self.storage.begin_receive(spec.uuid, spec.pools, confirmed, shared_pools)

@@ -54,6 +54,8 @@ from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
 from fleet.hypervisor.libvirt.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
+from fleet.hypervisor.libvirt.network import filters
+from fleet.hypervisor.libvirt.network.changes import NetworkChanges
 from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
 from fleet.hypervisor.libvirt.rescue import GuestRescue
@@ -96,7 +98,7 @@ class LibvirtHypervisor(Hypervisor):
         self.folder = self.pools[DEFAULT_POOL].folder
         self.images.in_use = self._files_to_keep
         self._listed: tuple[int, frozenset[str]] | None = None
-        self._seeds: dict[str, SeedContent] = {}  # by uuid, without user data; a seed never changes
+        self._seeds: dict[str, SeedContent] = {}  # by uuid, without user data; these parts never change
         self._link = LibvirtConnection(self.uri, self.pools.stalled)
         self._libvirt = self._link.libvirt
         self._storage = GuestStorage(self.pools, self.migration_uri)
@@ -112,6 +114,9 @@ class LibvirtHypervisor(Hypervisor):
         )
         self._moves = DiskMoves(
             link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
+        )
+        self._network_changes = NetworkChanges(
+            link=self._link, storage=self._storage, access=self._access, networks=self.networks
         )
         self._leftovers = GuestLeftovers(link=self._link, storage=self._storage, access=self._access)
         self._copies = GuestCopies(
@@ -191,14 +196,8 @@ class LibvirtHypervisor(Hypervisor):
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
-            features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS]
-            features += [
-                Feature.LEFTOVERS,
-                Feature.ROOT_POOL,
-                Feature.MOVE_DISK,
-                Feature.MACHINE_CHANGE,
-                Feature.RESCUE,
-            ]
+            features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
+            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -206,6 +205,8 @@ class LibvirtHypervisor(Hypervisor):
                 features.append(Feature.NETWORK_LIMITS)
             if uefi is not None:
                 features.append(Feature.UEFI)
+            if filters.can_filter(self._libvirt, connection, host):
+                features.append(Feature.FILTER)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
                 features += [Feature.SNAPSHOTS, Feature.PARTIAL_RESTORE]
             return Abilities(
@@ -362,6 +363,9 @@ class LibvirtHypervisor(Hypervisor):
         # A resize rewrites the same metadata, and a save or a migration copies it. Their lane has one call per domain.
         self._link.on_domain(uuid, partial(write_record, self._libvirt, record=record), GUEST_SECONDS, lane=Lane.JOB)
         self._link.changed(uuid)
+
+    def change_networks(self, uuid: str, record: DomainRecord) -> bool:
+        return self._network_changes.apply(uuid, record)
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         return self._link.on_domain(uuid, partial(adoption.delete_disks, self._libvirt), DESTROY_SECONDS) or {}
@@ -603,6 +607,7 @@ class LibvirtHypervisor(Hypervisor):
         return self._leftovers.purge_entry(self.pools[pool], name, stamp, leftover_id)
 
     def _prepare_start(self, domain: Any) -> None:
+        filters.define_for(domain.connect(), self._link.definition(domain).domain.request)
         self._hardware.prepare_start(domain)
         self._access.prepare_all(domain)
 

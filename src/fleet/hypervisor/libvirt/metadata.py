@@ -7,6 +7,7 @@ A restore makes the saved copy the live one. It may be older than fleet's last c
 from typing import Any
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor.libvirt.network.filters import change_filters
 from fleet.hypervisor.libvirt.rate_limits import change_limits
 from fleet.hypervisor.libvirt.xml.domain import metadata_in, record_metadata
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
@@ -30,6 +31,7 @@ def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
     had_network_rate = any(limits_in(copy).network_rate_mb for copy in copies.values())
     for flags, own_metadata in copies.items():
         change_limits(domain, definitions[flags], flags, limits, had_network_rate=had_network_rate)
+        change_filters(lib, domain, flags, record.request)
         metadata = {**(own_metadata or any_metadata), **record_metadata(record)}
         if (
             metadata == own_metadata

@@ -21,6 +21,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus
 from fleet.model.driver_errors import HypervisorError
+from fleet.model.interfaces import Interface
 from fleet.model.network import NodeNetwork
 from fleet.storage.home import GuestHome
 from fleet.storage.pools import volumes_in
@@ -51,7 +52,7 @@ def starts_plain_guest(
         data_disks=(),
         boot=None,
         own_disk=False,
-        interfaces=(),
+        interfaces=tuple(Interface(mac=one.mac, filtered=one.filtered) for one in failed.interfaces),
         ssh_keys=(),
         user_data="",
         request={},

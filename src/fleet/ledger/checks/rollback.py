@@ -29,6 +29,15 @@ class Blocker(NamedTuple):
 FEATURES: Final = (
     _Feature(
         since="r0027",
+        name="automatic addresses, filters or changed networks",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted'
+                AND JSON_EXTRACT(request, '$.interfaces') IS NOT NULL ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="take a snapshot and delete the instance; create it from the snapshot after the rollback",
+    ),
+    _Feature(
+        since="r0027",
         name="a quota",
         users=Sql("SELECT namespace, '' AS name, '' AS uuid FROM namespace_quotas ORDER BY namespace LIMIT :limit"),
         remedy="run `fleet quota unset`; a hard claim can limit the namespace instead",

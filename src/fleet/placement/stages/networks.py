@@ -16,7 +16,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
         return None
     offers = frame.nodes.coded("offer")
     dropped = [(MISSING, offers.where(lambda offer: not wanted.issubset(offer.networks)))]
-    fixed = query.request.fixed_addresses.keys()
+    automatic = {name for name, settings in query.request.interfaces.items() if settings.automatic.addresses}
+    fixed = query.request.fixed_addresses.keys() | automatic
     if fixed:
         dropped.append((NO_FIXED, offers.where(lambda offer: not fixed.isdisjoint(offer.user_networks))))
     if query.request.network_rate_mb:

@@ -12,7 +12,7 @@ import yaml
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.network_config import interface_settings, macs_of
+from fleet.hypervisor.libvirt.boot.network_config import has_slots, interface_settings, macs_of
 from fleet.hypervisor.libvirt.boot.seed_dates import dated
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
@@ -113,19 +113,24 @@ def seed(
         # The default user differs between distributions, so the keys also work for root. User data can override this.
         "vendor-data": b"#cloud-config\ndisable_root: false\n",
     }
+    names = [f"eth{index}" for index in range(len(mac_addresses))]
+    if has_slots(interfaces):
+        names = [f"eth{interface.slot}" for interface in interfaces]
+        # By default, cloud-init reads `network-config` only once for each instance-id.
+        files["vendor-data"] += b"updates: {network: {when: [boot, boot-new-instance]}}\n"
     if mac_addresses:
         # Without it cloud-init configures one interface, and an image with ifupdown waits 5 min for DHCPv6.
         ethernets = {
-            f"eth{index}": {
+            names[index]: {
                 "match": {"macaddress": address},
-                "set-name": f"eth{index}",  # only netplan finds an interface without it
+                "set-name": names[index],  # only netplan finds an interface without it
                 "dhcp4": True,
                 "optional": index > 0,
             }
             for index, address in enumerate(mac_addresses)
         }
         for index, interface in enumerate(interfaces):
-            ethernets[f"eth{index}"] |= interface_settings(interface, index, gateway_routes=gateway_routes)
+            ethernets[names[index]] |= interface_settings(interface, index, gateway_routes=gateway_routes)
         files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
     disk = pycdlib.PyCdlib()
     with dated(utc_offset_seconds):

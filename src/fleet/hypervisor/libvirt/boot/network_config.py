@@ -1,5 +1,6 @@
 """The MAC addresses of a domain, and the `network-config` of its seed (cloud-init's version 2, which is netplan's)."""
 
+from collections.abc import Sequence
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
@@ -20,12 +21,18 @@ def seed_version(spec: DomainSpec) -> int:
     """See `model/interfaces.py`."""
     if not spec.interfaces:
         return 1
+    if has_slots(spec.interfaces):
+        return 4
     has_routes = any(_host_routes(interface, METRIC_STEP) for interface in spec.interfaces)
     return 3 if spec.gateway_routes and has_routes else 2
 
 
+def has_slots(interfaces: Sequence[Interface]) -> bool:
+    return any(interface.slot is not None for interface in interfaces)
+
+
 def interface_settings(interface: Interface, index: int, *, gateway_routes: bool) -> dict[str, Any]:
-    """Return what versions 2 and 3 add for an interface. Earlier interfaces have the preferred routes."""
+    """Return what the versions from 2 on add for an interface. Earlier interfaces have the preferred routes."""
     metric = METRIC_STEP * (index + 1)
     own = [ip_interface(address) for address in interface.addresses]
     settings: dict[str, Any] = {}

@@ -22,12 +22,24 @@ def add_ports(devices: ET.Element, machine: str) -> None:
     if not machine.startswith(_PCIE_MACHINES):
         return
     data_disks = devices.findall("disk[serial]")
-    other_devices = sum(len(devices.findall(kind)) for kind in _ON_PORTS) - len(data_disks)
+    other_devices = _other_devices(devices)
     add(devices, "controller", type="pci", index="0", model="pcie-root")
     for port in range(1, other_devices + DATA_DISKS_MAX + 1):
         add(devices, "controller", type="pci", index=str(port), model="pcie-root-port")
     for port, disk in enumerate(data_disks, start=other_devices + 1):
         add(disk, "address", type="pci", domain="0", bus=hex(port), slot="0", function="0")
+
+
+def keep_spare_ports(devices: ET.Element) -> None:
+    """Complete a stored definition that has gained interfaces, so that they take no port from a data disk."""
+    ports = len(devices.findall("controller[@model='pcie-root-port']"))
+    if ports:
+        for _ in range(ports, _other_devices(devices) + DATA_DISKS_MAX):
+            add(devices, "controller", type="pci", model="pcie-root-port")
+
+
+def _other_devices(devices: ET.Element) -> int:
+    return sum(len(devices.findall(kind)) for kind in _ON_PORTS) - len(devices.findall("disk[serial]"))
 
 
 def has_free_port(domain: ET.Element) -> bool:

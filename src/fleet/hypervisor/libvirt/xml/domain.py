@@ -25,10 +25,19 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
+from fleet.hypervisor.libvirt.xml.interfaces import (
+    DIGEST,
+    INTERFACE_SOURCES,
+    attach,
+    digest_of,
+    forwarding_address,
+    put_interfaces,
+)
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
+from fleet.model.interfaces import Interface
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import MEMORY_STEP_MB, Size
 from fleet.model.stored_request import StoredRequest
@@ -37,8 +46,6 @@ STATS_SECONDS: Final = 10
 RESCUE_MARK: Final = "rescue"  # in the metadata of a live definition
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
 VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
-# An interface's type is also the name of its source attribute.
-INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,11 +99,13 @@ def domain_xml(
         namespace=spec.namespace,
         image_sha256=spec.needed_image.file.sha256 if spec.needed_image else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
-        forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
+        forwarded_from=forwarding_address(networks),
         seed_version=str(seed_version(spec)),
         **record_metadata(spec.record),
     )
     list_disks(metadata.attrib, spec.disks)
+    if spec.request.get("interfaces"):
+        metadata.set(DIGEST, digest_of(spec.interfaces))
     if spec.own_disk:
         metadata.set("own_disk", "yes")
     system = add(domain, "os")
@@ -192,12 +201,7 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     add(disk, "source", file=str(files.seed))
     add(disk, "target", dev=SEED_TARGET, bus="virtio")
     add(disk, "readonly")
-    for network, mac in zip(networks, macs_of(spec), strict=False):  # a node may have no default network
-        interface = add(devices, "interface")
-        add(interface, "mac", address=mac)
-        _attach(interface, network.kind, network.source)
-        add(interface, "model", type="virtio")
-        add(interface, "rom", enabled="no")
+    put_interfaces(devices, spec.interfaces or [Interface(mac=mac) for mac in macs_of(spec)], networks)
     serial = add(devices, "serial", type="pty")
     add(serial, "log", file=str(files.console), append="on")
     channel = add(devices, "channel", type="unix")
@@ -354,7 +358,7 @@ def moved_definition(
             raise refused(f"{name} is a `user` network on the other node, where the guest's rate cannot be limited")
         if kind == NetworkKind.USER and interface.find("driver[@queues]") is not None:
             raise refused(f"{name} is a `user` network on the other node, with only one queue; stop the guest first")
-        _attach(interface, NetworkKind(kind), source)
+        attach(interface, NetworkKind(kind), source)
         if kind == NetworkKind.USER:
             forwarded_from = forwarded_from or source
     if (own := domain.find(f"metadata/{{{NAMESPACE}}}instance")) is not None:
@@ -369,11 +373,3 @@ def with_machine(xml: str, machine: str) -> str:
         [kind] = domain.findall("os/type")
         kind.set("machine", machine)
     return ET.tostring(domain, encoding="unicode")
-
-
-def _attach(interface: ET.Element, kind: NetworkKind, source: str) -> None:
-    interface.set("type", INTERFACE_SOURCES[kind])
-    for element in interface.findall("source"):
-        interface.remove(element)
-    if kind != NetworkKind.USER:
-        ET.SubElement(interface, "source", {INTERFACE_SOURCES[kind]: source})

@@ -1,4 +1,4 @@
-"""What only a guest's live definition has: its disks on the I/O thread, native I/O, and network queues (ADR 52).
+"""What only a guest's live definition has: its disks on the I/O thread, native I/O, network queues (ADR 52) and MTUs.
 
 Each start derives these from the guest's size and its host. A migration and saved memory keep them.
 """
@@ -7,7 +7,8 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of
+from fleet.hypervisor.libvirt.network.mtu import put_mtu
+from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 
 QUEUES_MAX: Final = 8  # each has a thread in the host's kernel, and buffers in the guest
@@ -28,6 +29,9 @@ def tuned_xml(stored_xml: str, host: Host, *, native_io: bool) -> str | None:
         if disk.find("readonly") is None:
             tune_disk(disk, io_thread=host.has_safe_io_thread, native_io=native_io)
     put_limits(domain)  # an operator may have added a device
+    if host.qemu_user is not None:  # an unprivileged libvirtd cannot set the MTU of a tap
+        for interface in domain.iterfind("devices/interface"):
+            put_mtu(interface)
     [vcpu] = domain.findall("vcpu")
     queues = min(QUEUES_MAX, int(vcpu.get("current") or vcpu.text or 1))
     if queues > 1 and host.qemu_user is not None:  # an unprivileged libvirtd opens only one queue of a tap
@@ -60,6 +64,7 @@ def without_io_thread(xml: str) -> str:
 def untuned_xml(live_xml: str) -> str:
     """Return the definition to store for a new guest that has only a live one."""
     domain = ET.fromstring(live_xml)  # noqa: S314 - libvirt wrote it
+    remove(domain, "devices/interface/mtu")
     for driver in domain.iterfind("devices/*/driver"):
         for name in ("iothread", "io", "queues"):
             driver.attrib.pop(name, None)

@@ -1,0 +1,1 @@
+"""The interfaces of a guest: their filter, their MTU, and changes of their networks."""

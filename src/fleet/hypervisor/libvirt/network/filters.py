@@ -1,0 +1,55 @@
+"""Defining and changing network filters. These functions block, so use them only inside `LibvirtConnection.call`.
+
+libvirt stores a filter across reboots. It refuses to start or receive a guest whose filter it cannot bind.
+"""
+
+import os
+import shutil
+from typing import Any, Final
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.filters import FILTERS, filter_xml, put_filter
+from fleet.hypervisor.libvirt.xml.interfaces import by_mac
+from fleet.model.interfaces import interfaces_of
+from fleet.model.stored_request import StoredRequest
+
+SYSTEM_PATH: Final = "/usr/local/sbin:/usr/sbin:/sbin"
+
+
+def can_filter(lib: Any, connection: Any, host: Host) -> bool:
+    """Find out by defining the filters. libvirt needs root, its nwfilter driver, and ebtables."""
+    if host.qemu_user is None or not shutil.which("ebtables", path=f"{SYSTEM_PATH}:{os.defpath}"):
+        return False
+    try:
+        _define_missing(connection)
+    except lib.libvirtError:
+        if not connection.isAlive():
+            raise
+        return False
+    return True
+
+
+def define_for(connection: Any, request: StoredRequest) -> None:
+    if any(settings.get("filtered") for settings in request.get("interfaces", {}).values()):
+        _define_missing(connection)
+
+
+def change_filters(lib: Any, domain: Any, flags: int, request: StoredRequest) -> None:
+    """Change the interfaces that differ in the live or the stored definition."""
+    if not request.get("interfaces"):
+        return
+    xml_flags = lib.VIR_DOMAIN_XML_INACTIVE if flags == lib.VIR_DOMAIN_AFFECT_CONFIG else 0
+    elements = by_mac(ET.fromstring(domain.XMLDesc(xml_flags)))  # noqa: S314 - libvirt wrote it
+    for interface in interfaces_of(domain.UUIDString(), request):
+        element = elements.get(interface.mac)  # a guest can unplug it
+        if element is not None and put_filter(element, interface):
+            define_for(domain.connect(), request)
+            domain.updateDeviceFlags(ET.tostring(element, encoding="unicode"), flags)
+
+
+def _define_missing(connection: Any) -> None:
+    defined = {one.name() for one in connection.listAllNWFilters()}
+    for name in FILTERS:
+        if name not in defined:
+            connection.nwfilterDefineXML(filter_xml(name))

@@ -1,0 +1,75 @@
+"""fleet's two network filters, and an interface's reference to one (ADR 61)."""
+
+from ipaddress import IPv6Address
+from typing import Final
+from uuid import NAMESPACE_URL, uuid5
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, remove
+from fleet.model.fixed_addresses import without_prefix
+from fleet.model.interfaces import Interface
+
+# Guests take these names to other nodes, so changed rules need new names.
+WITHOUT_IPV6: Final = "fleet-ipv4-1"
+WITH_IPV6: Final = "fleet-dual-1"
+FILTERS: Final = (WITHOUT_IPV6, WITH_IPV6)
+NO_IPV4: Final = "0.0.0.0"  # noqa: S104 - the source of DHCP requests and ARP probes
+NO_IPV6: Final = "::"
+
+# The first match decides. No variable is called `$IP`: if that is missing, libvirt believes the guest's first packet.
+_RULES: Final = (
+    ("drop", "mac", {"match": "no", "srcmacaddr": "$MAC"}),
+    ("drop", "ip", {"protocol": "udp", "srcportstart": "67"}),  # from a DHCP server or relay
+    ("drop", "ip", {"protocol": "udp", "dstportstart": "68"}),  # to a DHCP client, which may ignore the source port
+    ("accept", "ip", {"srcipaddr": NO_IPV4, "protocol": "udp", "dstportstart": "67"}),
+    ("drop", "ip", {"srcipaddr": NO_IPV4}),
+    ("accept", "ip", {"srcipaddr": "$V4"}),
+    ("accept", "arp", {"arpsrcmacaddr": "$MAC", "arpsrcipaddr": "$V4[@1]"}),  # an iterator of its own
+    ("drop", "ipv6", {"protocol": "udp", "srcportstart": "547"}),
+    ("drop", "ipv6", {"protocol": "udp", "dstportstart": "546"}),
+    ("drop", "ipv6", {"protocol": "icmpv6", "type": "134"}),  # router advertisement
+    ("drop", "ipv6", {"protocol": "icmpv6", "type": "137"}),  # redirect
+    ("accept", "ipv6", {"srcipaddr": NO_IPV6, "protocol": "icmpv6"}),  # detection of duplicate addresses
+    ("accept", "ipv6", {"srcipaddr": "$V6"}),
+    ("accept", "mac", {"protocolid": "rarp"}),  # QEMU announces a guest after its migration
+    ("drop", "mac", {}),
+)
+
+
+def filter_xml(name: str) -> str:
+    root = ET.Element("filter", name=name, chain="root")
+    add(root, "uuid", text=str(uuid5(NAMESPACE_URL, f"{NAMESPACE}:{name}")))  # or a second definition would fail
+    for priority, (action, protocol, match) in enumerate(_RULES, start=100):
+        if protocol != "ipv6" or name == WITH_IPV6:
+            rule = add(root, "rule", action=action, direction="out", priority=str(priority))
+            ET.SubElement(rule, protocol, match)
+    return ET.tostring(root, encoding="unicode")
+
+
+def put_filter(element: ET.Element, interface: Interface) -> bool:
+    """Return whether the element has changed. An unfiltered interface keeps a filter that is not fleet's."""
+    before = _reference_in(element)
+    remove(element, *(f"filterref[@filter='{name}']" for name in FILTERS))
+    if interface.filtered:
+        sources = [*map(without_prefix, interface.addresses), *interface.floating]
+        ipv4 = [address for address in sources if ":" not in address]
+        ipv6 = [address for address in sources if ":" in address]
+        remove(element, "filterref")
+        reference = add(element, "filterref", filter=WITH_IPV6 if ipv6 else WITHOUT_IPV6)
+        for address in (NO_IPV4, *ipv4):
+            add(reference, "parameter", name="V4", value=address)
+        for address in (link_local(interface.mac), *ipv6) if ipv6 else ():
+            add(reference, "parameter", name="V6", value=address)
+    return _reference_in(element) != before
+
+
+def link_local(mac: str) -> str:
+    """Return the address that a guest derives by EUI-64."""
+    octets = bytearray.fromhex(mac.replace(":", ""))
+    octets[0] ^= 0x02
+    return str(IPv6Address("fe80::") + int.from_bytes(octets[:3] + b"\xff\xfe" + octets[3:]))
+
+
+def _reference_in(element: ET.Element) -> set[frozenset[tuple[str, str]]]:
+    parts = (*element.iterfind("filterref"), *element.iterfind("filterref/parameter"))
+    return {frozenset(part.items()) for part in parts}

@@ -1,0 +1,55 @@
+"""A guest's interfaces in domain XML."""
+
+import hashlib
+import json
+from collections.abc import Sequence
+from typing import Final
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.xml.elements import add, remove
+from fleet.hypervisor.libvirt.xml.filters import put_filter
+from fleet.model.interfaces import Interface
+from fleet.model.network import NetworkKind, NodeNetwork
+
+# An interface's type is also the name of its source attribute.
+INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
+DIGEST: Final = "interfaces_sha256"  # in the metadata: what the definition and the seed were made for
+
+
+def put_interfaces(devices: ET.Element, interfaces: Sequence[Interface], networks: Sequence[NodeNetwork]) -> None:
+    """An interface that stays keeps its element, and so its PCI address."""
+    present = by_mac(devices)
+    remove(devices, "interface")
+    for interface, network in zip(interfaces, networks, strict=False):  # a node may have no default network
+        element = present.get(interface.mac)
+        if element is None:
+            element = add(devices, "interface")
+            add(element, "mac", address=interface.mac)
+            attach(element, network.kind, network.source)
+            add(element, "model", type="virtio")
+            add(element, "rom", enabled="no")
+        else:
+            devices.append(element)
+            attach(element, network.kind, network.source)
+        put_filter(element, interface)
+
+
+def by_mac(parent: ET.Element) -> dict[str, ET.Element]:
+    return {mac.attrib["address"]: element for element in parent.iter("interface") for mac in element.iterfind("mac")}
+
+
+def attach(interface: ET.Element, kind: NetworkKind, source: str) -> None:
+    interface.set("type", INTERFACE_SOURCES[kind])
+    remove(interface, "source")
+    if kind != NetworkKind.USER:
+        ET.SubElement(interface, "source", {INTERFACE_SOURCES[kind]: source})
+
+
+def forwarding_address(networks: Sequence[NodeNetwork]) -> str:
+    return next((network.source for network in networks if network.kind == NetworkKind.USER), "")
+
+
+def digest_of(interfaces: Sequence[Interface]) -> str:
+    """It leaves out the filter, which can change while the guest runs."""
+    parts = [(one.network, one.slot, one.mac, one.addresses, one.gateways, one.dns, one.search) for one in interfaces]
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()
