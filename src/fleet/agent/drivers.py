@@ -44,6 +44,15 @@ def simulated_drivers(settings: Settings, described: Iterable[SimulatedNode] = (
     return driver
 
 
+def closed_networks_of(settings: Settings) -> tuple[str, ...]:
+    """A misspelled name would leave its network open, and a guest without networks gets the first unasked."""
+    further = {network.name for network in parse_networks(settings.node_networks)[1:]}
+    for name in settings.node_closed_networks:
+        if name not in further:
+            raise invalid_setting(settings, "NODE_CLOSED_NETWORKS", f"{name} must be in NODE_NETWORKS, but not first")
+    return settings.node_closed_networks
+
+
 def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> Callable[[str], Hypervisor]:
     """Return the drivers for `NODE_BACKEND`. A libvirt that is missing or too old is a ConfigError; one down is not."""
     if settings.node_backend == SIMULATED:
@@ -58,6 +67,7 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
             settings.libvirt_uri,
             pools=Pools.of(settings),
             networks=parse_networks(settings.node_networks),
+            closed_networks=closed_networks_of(settings),
             images=image_cache_of(settings),
             migration_uri=migration_uri_of(settings),
             dedicated_cpus=settings.node_dedicated_cpus,

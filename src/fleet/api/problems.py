@@ -66,6 +66,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "queue_unavailable": (503, "The queue does not answer"),
     "worker_unavailable": (503, "The node's worker does not answer"),
     "out_of_capacity": (507, "Out of capacity"),
+    "range_full": (507, "The network has no free address"),
     "claim_capacity": (507, "The cluster lacks capacity for the claim"),
 }
 RETRY_AFTER_SECONDS: Final[Mapping[str, int]] = {

@@ -174,6 +174,7 @@ class GuestInfo:
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
     macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
+    networks: tuple[str, ...] = ()  # those of its node that it is on; compat(0.3.0): its workers send none
     host_name: str = ""  # in its seed
     seed_utc_offset_seconds: int | None = None
     io_thread: bool = False  # a start on this node puts its disks on the I/O thread
@@ -191,6 +192,8 @@ class Abilities:
     resizes: bool = True  # compat(0.1.0): the reports of builds before it lack this
     networks: tuple[str, ...] = ()  # the default network comes first
     user_networks: tuple[str, ...] = ()
+    closed_networks: tuple[str, ...] = ()
+    absent_default: tuple[str, ...] = ()  # the default network, while it is down
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`

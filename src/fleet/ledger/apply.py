@@ -20,6 +20,7 @@ from fleet.ledger.db.driver_errors import (
     redact,
 )
 from fleet.ledger.db.statements import Batch
+from fleet.ledger.networks import allocation
 from fleet.ledger.plan import (
     AbortMove,
     ChargeConflict,
@@ -130,6 +131,9 @@ def _apply_together(db: Database, plans: Sequence[Plan]) -> dict[int, Admitted]:
 
     try:
         return db.unit_once(work, lambda conn, admitted: any(_read_back(conn, plans[index]) for index in admitted))
+    except allocation.REFUSALS as refused:
+        _log.info("admission.batch_rolled_back", creates=len(plans), reason=refused.detail)
+        return {}
     except (Rollback, GuardRefused) as error:
         cause = error.__cause__ if isinstance(error.__cause__, DBAPIError) else error
         log = _log.warning if cause is not error and classify(cause) is Trouble.BUG else _log.info

@@ -18,6 +18,7 @@ from fleet.model.admission import NOTHING, AdmissionOutcome, Stage
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.hardware import exclusive_of
+from fleet.model.network_access import Joins
 from fleet.model.resources import Amounts
 from fleet.model.supply import Need
 from fleet.placement.rules import Constraints
@@ -224,6 +225,7 @@ class Plan:
     key: tuple[Keyed, Mapping[str, Any]] | None = None  # the idempotency key and the answer to a retry
     changes: tuple[InstanceChange | OperationUpdate, ...] = ()
     instance: NewInstance | None = None
+    joins: Joins | None = None  # only with the first charge of a created instance
     operation: NewOperation | None = None
     disk_snapshot: DiskSnapshotChange | None = None
     task: TaskChange | None = None

@@ -5,6 +5,9 @@ from collections.abc import Mapping, Sequence
 from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
 from fleet.ledger.records import decisions, disk_snapshots, events, instances, namespaces, operations, tasks
+from fleet.model.errors import NetworksChanged
+
+_JOINERS = "namespaces whose instances join networks without a record"
 
 
 def write(batch: Batch, plan: Plan) -> None:
@@ -27,10 +30,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             if not (isinstance(change, operations.Ending) and change.optional):
                 required[len(batch)] = "operation"
             operations.change(batch, change)
-    owners = {plan.instance.namespace for plan in plans if plan.instance is not None}
-    if owners:
-        required[len(batch)] = "namespace"
-        namespaces.HOLD_ALL.into(batch, names=owners, skipped=len(owners) - 1)
+    required |= _hold_owners(batch, plans)
     for plan in plans:
         if plan.instance is not None:
             assert isinstance(plan.charge, AddCharge), "a new instance needs a charge"
@@ -53,7 +53,22 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
     return required
 
 
+def _hold_owners(batch: Batch, plans: Sequence[Plan]) -> dict[int, str]:
+    required = {}
+    owners = {plan.instance.namespace for plan in plans if plan.instance is not None}
+    unrecorded = {name for plan in plans if plan.joins for name in plan.joins.names}
+    if unrecorded:
+        required[len(batch)] = _JOINERS
+        namespaces.HOLD_JOINERS.into(batch, names=owners, skipped=len(owners) - 1, unrecorded=unrecorded)
+    elif owners:
+        required[len(batch)] = "namespace"
+        namespaces.HOLD_ALL.into(batch, names=owners, skipped=len(owners) - 1)
+    return required
+
+
 def check(required: Mapping[int, str], results: Sequence[StatementResult]) -> None:
     for position, kind in required.items():
         if results[position].matched != 1:
-            raise Rollback(Outdated(kind))
+            raise Rollback(Outdated("namespace" if kind == _JOINERS else kind))
+        if kind == _JOINERS and results[position].rows[0][0]:
+            raise NetworksChanged

@@ -4,7 +4,7 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from fleet.model import machine_types, storage_pools
 from fleet.model.capacity import Ratios
@@ -24,6 +24,9 @@ from fleet.model.migration import BANDWIDTH_MB_MAX, THROTTLE_SECONDS_DEFAULT
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS
 from fleet.model.recovery_pace import NORMAL, PACES, Pace
 from fleet.model.spelling import suggestion
+
+if TYPE_CHECKING:  # reading a configuration file must not need pydantic
+    from fleet.model.cluster_network import Networks
 
 PREFIX = "SHAKENFIST_"
 ALIASES = {
@@ -130,6 +133,8 @@ class ClusterConfig(ReservationKeys):
     decisions_retention_days: int = key("30", _DAYS, "days the stored decisions are kept")
     # No key: whether the operator has set NODE_METRICS_MAX_AGE_SECONDS, which then wins over the pace.
     is_max_age_set: bool = field(default=False, compare=False)
+    # No key either. They are here so that each decision has them, and stores them for its replay.
+    networks: "Networks" = field(default_factory=dict, hash=False)
 
     @property
     def pace(self) -> Pace:

@@ -69,10 +69,10 @@ def or_empty(parser: Parser, value: object = "") -> Parser:
     return Parser(f"{parser.accepted}; may be empty", lambda text: parser.read(text) if text else value)
 
 
-def list_of(parser: Parser) -> Parser:
+def list_of(parser: Parser, characters_max: int = LIST_CHARACTERS_MAX) -> Parser:
     def read(text: str) -> tuple[Any, ...]:
-        if len(text) > LIST_CHARACTERS_MAX:
-            raise ValueError(f"has more than {LIST_CHARACTERS_MAX} characters")
+        if len(text) > characters_max:
+            raise ValueError(f"has more than {characters_max} characters")
         parts = text.split(",") if text else []
         return tuple(dict.fromkeys(parser.read(part.strip()) for part in parts))
 

@@ -77,6 +77,19 @@ class AddressTaken(Conflict):
     code = "address_taken"  # extra: address, instance_uuid
 
 
+class RangeFull(FleetError):
+    code = "range_full"  # extra: network, addresses_total, addresses_used
+
+
+class NetworksChanged(FleetError):
+    """A decision was made on outdated records of cluster networks."""
+
+    code = "placement_busy"
+
+    def __init__(self, detail: str = "a network of the instance has just been changed; try again") -> None:
+        super().__init__(detail)
+
+
 class NeedsStop(Conflict):
     """Routes check this advice with `checked_stop_advice`."""
 

@@ -84,12 +84,12 @@ def _address_with_prefix(text: str) -> str:
         raise ValueError(f"{interface} has an empty prefix; one looks like {usual}")
     if address.is_link_local:
         raise ValueError(f"{address} is a link-local address")
-    if problem := _why_no_host(address, subnet):
+    if problem := why_no_host(address, subnet):
         raise ValueError(f"{address} {problem}")
     return str(interface)
 
 
-def _why_no_host(address: IPv4Address | IPv6Address, subnet: IPv4Network | IPv6Network) -> str | None:
+def why_no_host(address: IPv4Address | IPv6Address, subnet: IPv4Network | IPv6Network) -> str | None:
     """IPv6 has no broadcast, and the first address of its subnets is that of their routers."""
     if subnet.version == 6 or subnet.num_addresses <= 2:
         return None
@@ -163,7 +163,7 @@ def require_hosts(by_network: Mapping[str, FixedAddresses]) -> None:
         named = [(role, ip_address(without_prefix(text))) for role, texts in by_role.items() for text in texts]
         for role, address in named:
             for interface in own:
-                problem = _why_no_host(address, interface.network)
+                problem = why_no_host(address, interface.network)
                 if role == "gateway" and address == interface.ip:
                     problem = "is the guest's own address"
                 if problem:

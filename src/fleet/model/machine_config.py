@@ -11,12 +11,12 @@ from urllib.parse import urlsplit
 
 from fleet.model import custom_resources
 from fleet.model.arch import parse_arch
-from fleet.model.config_parsers import FLAG, Parser, decimal, matching, one_of, or_empty, or_unlimited, whole
+from fleet.model.config_parsers import FLAG, Parser, decimal, list_of, matching, one_of, or_empty, or_unlimited, whole
 from fleet.model.config_value import Scope, key, keys_of
 from fleet.model.cpu_list import parse_cpu_list
 from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
-from fleet.model.network import NETWORKS_MAX, parse_networks
+from fleet.model.network import NODE_NETWORKS_MAX, parse_networks
 from fleet.model.node import BACKENDS, INSTANCES_MAX
 from fleet.model.pool_setting import Location, PoolLocation, parse_pools
 from fleet.model.storage_pools import POOLS_MAX
@@ -112,9 +112,10 @@ _FLEET_ID = or_empty(matching("[a-z0-9]{8,16}", "8 to 16 of a-z and 0-9"))
 _CPU_LIST = Parser("CPU numbers and ranges such as 8-31,40-63", _cpu_list)
 _PROXIES = or_empty(Parser("addresses and networks such as 10.0.0.7, 10.1.0.0/16", _proxies), ())
 _NETWORKS = Parser(
-    f"up to {NETWORKS_MAX} of NAME=bridge:BRIDGE, NAME=libvirt:NETWORK or NAME=user, separated by commas",
+    f"up to {NODE_NETWORKS_MAX} of NAME=bridge:BRIDGE, NAME=libvirt:NETWORK or NAME=user, separated by commas",
     lambda text: text if parse_networks(text) else "",
 )
+_NETWORK_NAMES = list_of(matching(LABEL.pattern, "the name of a network"), characters_max=64 * NODE_NETWORKS_MAX)
 _MIGRATION_URI = matching(
     r"qemu\+tls://([\w.-]+|\[[0-9a-fA-F:]+\])(:[1-9]\d{0,4})?/\w+(\?pkipath=/[^\s&;]+)?"
     r"|qemu\+unix:///\w+\?socket=/[^\s&;]+",
@@ -167,6 +168,9 @@ class NodeKeys(ReservationKeys):
     ceph_key_file: str = key("", or_empty(_PATH), "file with the bare key of CEPH_USER")
     ceph_fleet_id: str = key("", _FLEET_ID, "marks this fleet's RBD images; the same on all nodes, and never changed")
     node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
+    node_closed_networks: tuple[str, ...] = key(
+        "", _NETWORK_NAMES, "those of NODE_NETWORKS that tenants can join only through a cluster network"
+    )
     node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
     node_idle_cpu_percent: Decimal = key(
         "2", decimal(0, 100, above_low=True), "a sleepy guest is idle below this percentage of one CPU"

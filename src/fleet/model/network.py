@@ -7,7 +7,8 @@ from enum import StrEnum
 
 from fleet.model.labels import LABEL_SYNTAX, is_label
 
-NETWORKS_MAX = 16
+NETWORKS_MAX = 16  # of a guest
+NODE_NETWORKS_MAX = 512
 _SOURCE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 
 
@@ -41,6 +42,6 @@ def parse_networks(text: str) -> tuple[NodeNetwork, ...]:
         if name in networks:
             raise ValueError(f"names the network {name!r} twice")
         networks[name] = NodeNetwork(name, NetworkKind(kind), source)
-    if len(networks) > NETWORKS_MAX:
-        raise ValueError(f"has more than {NETWORKS_MAX} networks")
+    if len(networks) > NODE_NETWORKS_MAX:
+        raise ValueError(f"has more than {NODE_NETWORKS_MAX} networks")
     return tuple(networks.values())

@@ -1,10 +1,10 @@
 """Nodes as a placement decision sees them."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from decimal import Decimal
 from enum import StrEnum
-from typing import Any
+from typing import Any, Self
 
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
@@ -60,6 +60,17 @@ class Offer:
     features: tuple[str, ...] = ()  # values of `Feature`
     user_networks: tuple[str, ...] = ()  # those of `networks` on which QEMU chooses the guest's address
     cpu_features: tuple[str, ...] = ()  # empty: unknown
+    closed_networks: tuple[str, ...] = ()  # tenants need a cluster network on them
+    absent_default: tuple[str, ...] = ()  # its first network, while that is down and so not in `networks`
+
+    @classmethod
+    def reported(cls, abilities: Mapping[str, Any]) -> Self:
+        return cls(**{declared.name: tuple(abilities.get(declared.name, ())) for declared in fields(cls)})
+
+    @property
+    def default_network(self) -> str:
+        """Empty: it has none."""
+        return next(iter(self.absent_default or self.networks), "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

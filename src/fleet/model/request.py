@@ -525,6 +525,8 @@ class PlacementRequest(InstanceRequest):
     ] = None
     # The machine type of an existing guest.
     machine: Annotated[Text, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = ""
+    # The network of an existing guest that names none; only in a cluster with cluster networks.
+    present_network: Annotated[Text, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = ""
     # What the domain of an existing guest needs.
     features: Annotated[list[Text], Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
         default=[], fail_fast=True

@@ -52,6 +52,7 @@ class Example:
     config: Mapping[str, Any] = field(default_factory=dict)
     instances: Sequence[Mapping[str, Any]] = ()
     others: Sequence[Mapping[str, Any]] = ()
+    networks: Sequence[Mapping[str, Any]] = ()  # cluster networks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

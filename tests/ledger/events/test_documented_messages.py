@@ -86,7 +86,7 @@ from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant
 from fleet.services.scheduling.place import place
 from fleet.services.tasks import drain, evacuate, fence, maintenance, relief
-from tests.support import fleet_setup, time_travel
+from tests.support import fleet_setup, network_setup, time_travel
 from tests.support.attempts import finish_operations, settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fence_agents import StandInAgent
@@ -683,6 +683,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: backed_up(db, tmp_path),
         lambda: outdated(db, ctx, tmp_path),
         lambda: same_address(db, ctx),
+        lambda: network_setup.whole_life(ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
         lambda: pressed(db),

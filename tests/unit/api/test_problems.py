@@ -42,6 +42,7 @@ STATUSES = {
     "database_unavailable": 503,
     "out_of_capacity": 507,
     "claim_capacity": 507,
+    "range_full": 507,
 }
 OURS = {
     "address_taken": 409,

@@ -95,6 +95,7 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     version: str = ""
     networks: list[str] = Field([], description="the first is the default for guests")
     user_networks: list[str] = Field([], description="those of its networks that allow no fixed addresses")
+    closed_networks: list[str] = Field([], description="those that tenants can join only through a cluster network")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])
     cpu_features: list[str] = Field([], description="what it offers to migrating guests; `tcg:` marks the emulator's")

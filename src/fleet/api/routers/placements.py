@@ -22,6 +22,7 @@ from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_
 from fleet.model.data_disks import DATA_DISKS_MAX, PoolName
 from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.labels import LABELS_MAX, parse_pair
+from fleet.model.network import NETWORKS_MAX
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.spelling import did_you_mean
@@ -115,6 +116,7 @@ class ShapeQuery(Paging):
         [], max_length=REQUESTED_MAX, description="a custom resource as `name=amount`; repeatable"
     )
     data_disk: list[str] = Field([], max_length=DATA_DISKS_MAX, description="a data disk as `pool=GiB`; repeatable")
+    network: list[Name] = Field([], max_length=NETWORKS_MAX, description="default: each node's first; repeatable")
     namespace: Name | None = Field(None, description="the admin may name another namespace")
 
 
@@ -254,8 +256,9 @@ def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
     if problems:
         raise refusal_of([{"field": "label", "message": message} for message in problems])
     fields = query.model_dump(
-        exclude={"limit", "cursor", "label", "namespace", "resource", "data_disk"}, exclude_none=True
+        exclude={"limit", "cursor", "label", "namespace", "resource", "data_disk", "network"}, exclude_none=True
     )
+    fields["networks"] = query.network
     fields["data_disks"] = [_data_disk(number, text) for number, text in enumerate(query.data_disk, 1)]
     try:
         fields["custom_resources"] = parse_pairs(query.resource)

@@ -287,6 +287,7 @@ def capacity(
         str | None, Option(metavar="CPUSxMEMORYxDISK", help="Such as 4x8Gx40G, or in MiB and GiB: 4x8192x40")
     ] = None,
     constraints: ConstraintOptions,
+    network: Annotated[list[str] | None, Option(metavar="NAME", help="On this network; repeatable")] = None,
     survive: Annotated[str | None, Option(metavar="node|rack", help="Check a loss instead (admin only)")] = None,
     node: Annotated[str | None, node_option("With --survive: only the loss of this node, or of its rack")] = None,
     all_nodes: Annotated[bool, Option("--all", help="List all rows, not only the first 20")] = False,
@@ -299,11 +300,12 @@ def capacity(
     if survive is not None:
         if survive not in {"node", "rack"}:
             raise Misused(f"--survive {survive!r}: write node or rack{suggestion(survive, ('node', 'rack'))}")
-        if shape is not None or constraints != ConstraintOptions():
+        if shape is not None or network or constraints != ConstraintOptions():
             raise Misused("--survive checks the existing instances, so it takes no shape or constraints")
         show_survival(cli, survive, node, everything=all_nodes)
         return
-    if shape is None and node is None and constraints == ConstraintOptions() and cli.namespace == SYSTEM:
+    is_bare = shape is None and node is None and not network and constraints == ConstraintOptions()
+    if is_bare and cli.namespace == SYSTEM:
         forecast = read_forecast(cli)
         if forecast is not None:
             show_forecast(cli.output, forecast, everything=all_nodes)
@@ -312,6 +314,7 @@ def capacity(
         problem = "--node requires --survive" if node else "missing: --shape or --survive"
         raise Misused(problem, "fleet capacity --help")
     query = asdict(constraints) | {"limit": 1000 if all_nodes else CAPACITY_ROWS_MAX}
+    query["network"] = network
     query["dedicated"] = "true" if constraints.dedicated else None
     query["huge_pages_mb"] = query.pop("huge_pages") or None
     disks = option_disks(constraints.data_disk or [], need_sizes=True)
@@ -323,18 +326,31 @@ def capacity(
         page = cli.api.get("/placements/capacity", cursor=result["next_cursor"], **query)
         result = page | {"items": result["items"] + page["items"]}
     output = cli.output
-    account = result["charged_to"]
     if output.is_json:
         output.json(result)
         return
     at_least = result.get("fits_at_least")
     bounds = "" if at_least is None else f"at least {at_least} and at most "
     output.text(f"{bounds}{result['fits']} more of {shape} fit", style="bold")
+    _print_limit(output, result)
+    output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")
+    if result["items"] or not output.is_human:  # nodes may be hidden from tenants
+        output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
+    if result["next_cursor"] is not None:
+        output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")
+    if output.is_human and cli.namespace == SYSTEM:
+        _print_recovery(cli, everything=all_nodes)
+
+
+def _print_limit(output: Output, result: dict[str, Any]) -> None:
+    account = result["charged_to"]
     limiter, _, dimension = (result["binds"] or "").partition(" ")
     counted = {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}
     if limiter == "failure_reserve":
         cause = f": limited by {noun_of(dimension)}" if dimension else ""
         output.text(f"the failure reserve (SURVIVE=node) allows no more than that{cause}")
+    elif limiter == "range":
+        output.text(f"{result['on_nodes']} on the nodes, but limited by the free addresses of network {dimension}")
     elif dimension == "unclaimed_memory_mb":
         output.text(
             "limited by the claim's and the unclaimed memory, which must cover the overcommit that locking loses"
@@ -349,13 +365,6 @@ def capacity(
     elif result["binds"]:
         in_words = f"most nodes {predicate(stage_words(result['binds']), count=2)}"
         output.text(in_words if output.is_brief else f"{result['binds']} excludes most nodes")
-    output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")
-    if result["items"] or not output.is_human:  # nodes may be hidden from tenants
-        output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
-    if result["next_cursor"] is not None:
-        output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")
-    if output.is_human and cli.namespace == SYSTEM:
-        _print_recovery(cli, everything=all_nodes)
 
 
 def _print_recovery(cli: CliContext, *, everything: bool) -> None:

@@ -93,6 +93,7 @@ class LibvirtHypervisor(Hypervisor):
     firmware_descriptors: Sequence[Path] = firmware.DESCRIPTOR_FOLDERS
     dedicated_cpus: frozenset[int] = frozenset()
     freeze_seconds: int = FREEZE_SECONDS
+    closed_networks: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         self.folder = self.pools[DEFAULT_POOL].folder
@@ -213,6 +214,8 @@ class LibvirtHypervisor(Hypervisor):
                 version=host.version,
                 networks=tuple(networks),
                 user_networks=tuple(name for name, (kind, _) in networks.items() if kind == NetworkKind.USER),
+                closed_networks=self.closed_networks,
+                absent_default=tuple(one.name for one in self.networks[:1] if one.name not in networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
                 features=tuple(features),
@@ -488,10 +491,12 @@ class LibvirtHypervisor(Hypervisor):
                     self._seeds[uuid] = replace(seed, user_data="")
             if seed := self._seeds.get(uuid):
                 info = replace(info, host_name=seed.host_name, seed_utc_offset_seconds=seed.utc_offset_seconds)
+            networks = [attachment.among(self.networks) for attachment in known.attachments]
             return replace(
                 info,
                 cpu_features=self._cpu_features.of_guest(domain),
                 panic_device=known.has_panic_device,
+                networks=tuple(one.name for one in networks if one is not None),
                 io_thread=known.is_tunable and self._link.host(domain.connect()).has_safe_io_thread,
             )
 

@@ -7,7 +7,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
     3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
-    4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
+    4. idempotency key; then the namespace, for a unique name; then networks, by name, and addresses
     5. charges, instances, operations
     6. quotas, by name    guard: what grows (`quotas/quota_guard.py`)
        claims, by uuid    guard: only under hard enforcement; then their limits on resources
@@ -48,6 +48,7 @@ from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
+from fleet.ledger.networks import allocation
 from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
@@ -150,7 +151,8 @@ def grow(conn: Connection, plans: Sequence[Plan], *, is_group: bool = False) -> 
     """Write one growth of any kind, or a batch of creates that `can_share`. Return the admitted plans by their index.
 
     A batch leaves out a plan that fails steps 1 to 3. Every other refusal raises `GuardRefused`, `ChargeConflict` or
-    `Rollback`, and the caller must roll back. With `is_group`, the creates are one request: none can continue alone.
+    `Rollback`, or one of `allocation.REFUSALS`, and the caller must roll back.
+    With `is_group`, the creates are one request: none can continue alone.
     """
     paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans, is_group=is_group)
     over_resources = claim_resource_guard.check(conn, paid)
@@ -207,6 +209,7 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     new = plan.instance
     if new is not None and new.request.unique_name:
         instance_names.reserve(conn, new.namespace, new.request.name)
+    (admission,) = _with_addresses(Batch(conn), [admission])
     if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
         addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
 
@@ -263,6 +266,7 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan], *, is_group: bool) -> d
     new_instances = [admission.plan.instance for admission in admitted if admission.plan.instance is not None]
     if not instance_names.reserve_all(batch, new_instances):
         raise Rollback(Outdated("name"))
+    admitted = _with_addresses(batch, admitted)
     paid = _write_creates(batch, admitted)
     totals.apply(conn)
     return paid
@@ -385,6 +389,14 @@ def _check_rules(conn: Connection, node: NodeCharged) -> tuple[Break, ...]:
 
 def _needs_of(charged: Sequence[NodeCharged]) -> list[tuple[int, Need]]:
     return [(node.plan.growth.node_id, need) for node in charged for need in node.plan.growth.needs]
+
+
+def _with_addresses(batch: Batch, admitted: Sequence[Admission]) -> list[Admission]:
+    plans = allocation.with_addresses(batch, [admission.plan for admission in admitted])
+    return [
+        admission if plan is admission.plan else replace(admission, node=replace(admission.node, plan=plan))
+        for admission, plan in zip(admitted, plans, strict=True)
+    ]
 
 
 def _add_charge(conn: Connection, admission: Admission) -> Payment:

@@ -61,6 +61,15 @@ FEATURES: Final = (
         remedy="after all have ended, run in the database: DELETE FROM operations WHERE kind LIKE '%rescue'",
     ),
     _Feature(
+        since="r0027",
+        name="a cluster network, or a node with closed networks",  # an earlier release would let every tenant join
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM networks UNION ALL SELECT '', name, '' FROM nodes
+            WHERE state <> 'deleted' AND LENGTH(JSON_EXTRACT(worker, '$.closed_networks')) > 2 LIMIT :limit
+        """),
+        remedy="run `fleet network delete`, and roll the node out without `sf_vlans`",
+    ),
+    _Feature(
         since="r0026",
         name="an evacuation after the fence level `ceph`",  # an earlier release would take the node for off
         users=Sql("""

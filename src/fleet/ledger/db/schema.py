@@ -79,6 +79,7 @@ table(
     column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing or fenced
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
     column("auto_cordoned", Boolean, "0", since=26),  # see `nodes/cordons.py`
+    column("awaits_rebuild", Boolean, "0", index=True, since=27),  # see `networks/unknown_guests.py`
 )
 
 table(
@@ -425,6 +426,16 @@ table(
     column("address", String(39), primary_key=True),
     column("instance_uuid", Uuid),
     since=15,
+)
+
+table(
+    "networks",
+    column("node_network", Name, primary_key=True),
+    column("name", Name),
+    column("definition", JSON),  # a `ClusterNetwork`
+    column("last_address", String(39), null=True),  # the next one is looked for after it
+    column("created_at", Moment),
+    since=27,
 )
 
 table(

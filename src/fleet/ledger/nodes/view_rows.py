@@ -7,7 +7,7 @@ the database's time, from which the next one starts. Only a full read finds dele
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
@@ -172,5 +172,4 @@ def _records(db: Database, statement: Sql, reader: SupplyReader | None = None, *
 
 @lru_cache(maxsize=256)  # nodes of one kind report the same, and share the object
 def _offer(worker: str) -> Offer:
-    report = json.loads(worker)
-    return Offer(**{field.name: tuple(report.get(field.name, ())) for field in fields(Offer)})
+    return Offer.reported(json.loads(worker))

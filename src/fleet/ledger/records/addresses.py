@@ -1,9 +1,9 @@
-"""Keeps addresses unique: a MAC address in the whole fleet, and a named IP address on its network (docs/adr/0025).
+"""Keeps addresses unique: a MAC address in the whole fleet, and an IP address on its network (docs/adr/0025).
 
 Each address in use is a row of `instance_addresses`, whose primary key decides every race. A create writes its rows in
 its own transaction. `ledger/checks/address_list.py` adds those of guests that came to be in another way.
 
-A row counts until no guest of its instance can run any more (`_IS_FREE`). It is removed when the address is named
+A row counts until no guest of its instance can run any more (`IS_FREE`). It is removed when the address is named
 again, or by the reconciler. So it does not matter which release has deleted the instance.
 """
 
@@ -15,8 +15,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql
 from fleet.model.errors import AddressTaken
-from fleet.model.fixed_addresses import without_prefix
-from fleet.model.interfaces import interfaces_of
+from fleet.model.interfaces import held_addresses, interfaces_of
 from fleet.model.request import InstanceRequest
 from fleet.model.stored_request import StoredRequest
 
@@ -24,22 +23,22 @@ EVERY_NETWORK: Final = ""  # the scope of a MAC address
 FREED_MAX: Final = 1000  # in one transaction
 
 # A lost instance is deleted at once, but its node has an open operation until it has returned or is removed.
-_IS_FREE = """
+IS_FREE = """
     COALESCE(i.state, 'deleted') = 'deleted'
     AND NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = a.instance_uuid)
     AND NOT EXISTS (
         SELECT 1 FROM operations o WHERE o.instance_uuid = a.instance_uuid AND o.state IN ('pending', 'running')
     )
 """
-_HOLDERS = "FROM instance_addresses a LEFT JOIN instances i ON i.uuid = a.instance_uuid"
+HOLDERS = "FROM instance_addresses a LEFT JOIN instances i ON i.uuid = a.instance_uuid"
 _ROW = "INTO instance_addresses (network, address, instance_uuid) VALUES (:network, :address, :uuid)"
 INSERT = Insert(f"INSERT {_ROW}")
 INSERT_IF_FREE = Sql(f"INSERT {{ignore}} {_ROW}")
 HOLDER = Sql(f"""
-    SELECT a.instance_uuid AS uuid, i.namespace, i.name, i.state, {_IS_FREE} AS is_free {_HOLDERS}
+    SELECT a.instance_uuid AS uuid, i.namespace, i.name, i.state, {IS_FREE} AS is_free {HOLDERS}
     WHERE a.network = :network AND a.address = :address
 """)
-FREE = Sql(f"SELECT a.network, a.address, a.instance_uuid AS uuid {_HOLDERS} WHERE {_IS_FREE} LIMIT :limit")
+FREE = Sql(f"SELECT a.network, a.address, a.instance_uuid AS uuid {HOLDERS} WHERE {IS_FREE} LIMIT :limit")
 DELETE = Sql("DELETE FROM instance_addresses WHERE network = :network AND address = :address AND instance_uuid = :uuid")
 WAITING_NODES = Sql("""
     SELECT DISTINCT n.name FROM operations o JOIN nodes n ON n.id = o.node_id
@@ -66,10 +65,9 @@ class Holder(NamedTuple):
 
 
 def named_in(request: StoredRequest) -> set[Address]:
-    """Return the addresses that a stored request names."""
-    named: set[Address] = set()
-    for network, fixed in request.get("fixed_addresses", {}).items():
-        named.update(Address(network, without_prefix(address)) for address in fixed.get("addresses", ()))
+    """Return the addresses that a stored request names, and its automatic ones."""
+    named = {Address(*held) for held in held_addresses(request)}
+    for fixed in request.get("fixed_addresses", {}).values():
         if fixed.get("mac"):
             named.add(Address(EVERY_NETWORK, fixed["mac"]))
     return named

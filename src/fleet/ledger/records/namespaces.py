@@ -41,10 +41,10 @@ TOUCH = Sql("UPDATE namespaces SET created_at = created_at WHERE name = :name AN
 # The shared lock lasts until the commit, so nothing is added to a namespace that is being deleted.
 HOLD = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
 # Likewise for several. It skips all rows but the last, so it returns a row only if none is missing.
-HOLD_ALL = Sql("""
-    SELECT 1 FROM namespaces {by_primary_key} WHERE name IN :names AND deleted_at IS NULL
-    LIMIT 1 OFFSET :skipped {share}
-""")
+_ALL = "FROM namespaces {by_primary_key} WHERE name IN :names AND deleted_at IS NULL LIMIT 1 OFFSET :skipped {share}"
+HOLD_ALL = Sql(f"SELECT 1 {_ALL}")
+# It also says whether one of these node networks has a record, which saves each create a statement.
+HOLD_JOINERS = Sql(f"SELECT EXISTS (SELECT 1 FROM networks WHERE node_network IN :unrecorded) {_ALL}")
 REPLACE_KEY = Sql("""
     REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
     VALUES (:namespace, :name, :key_hash, {now}, NULL)

@@ -29,6 +29,7 @@ _BY_STAGE: Final = {
     "is_hypervisor": "without a hypervisor",
     "labels": "without the requested labels",
     "neighbour_rules": "by the rules of other instances",
+    "network_access": "without a network that it can use",
     "networks": "without its networks",
     "node_pin": "by the pin",
     "node_state": "not active",

@@ -5,7 +5,7 @@ A missing figure is unknown. A missing `capacity` is computed from metrics, conf
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -17,6 +17,7 @@ from fleet.model import pressure, storage_pools
 from fleet.model.body_problems import problems_of
 from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
@@ -37,6 +38,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
 CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
+NETWORK_ACCESS = ("closed_networks", "absent_default")  # compat(0.3.0): it refuses an offer that has them
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
 COUNTERS: Final = (*LEDGER[:11], "sleepy_memory_mb")
@@ -204,18 +206,13 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     cpu_models: list[str] = Field(default_factory=list)
     features: list[str] = Field(default_factory=list)
     user_networks: list[str] = Field(default_factory=list)
+    closed_networks: list[str] = Field(default_factory=list)
+    absent_default: list[str] = Field(default_factory=list)
     cpu_features: list[str] = Field(default_factory=list)
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
-        offer = Offer(
-            networks=tuple(self.networks),
-            machines=tuple(self.machines),
-            cpu_models=tuple(self.cpu_models),
-            features=tuple(self.features),
-            user_networks=tuple(self.user_networks),
-            cpu_features=tuple(self.cpu_features),
-        )
+        offer = Offer.reported(vars(self))
         pools = {name: {"offline": cause} for name, cause in self.offline_pools.items()}
         return NodeRecord(
             **{name: getattr(self, name) for name in same},
@@ -278,6 +275,7 @@ class _ViewJson(_Json):
     config: dict[str, Any] = Field(default_factory=dict)
     instances: list[_InstanceJson] = Field(default_factory=list)
     mix: list[_ShapeJson] = Field(default_factory=list, max_length=SHAPES_MAX)
+    networks: list[ClusterNetwork] = Field(default_factory=list)
     nodes: list[_NodeJson]
 
     def duplicates(self) -> list[tuple[str, str]]:
@@ -309,7 +307,15 @@ def _validated(value: object) -> tuple[_ViewJson, ClusterConfig]:
         problems += [(one["field"], one["message"]) for one in problems_of(error)]
     if problems:
         raise _invalid(problems)
-    return document, config
+    return document, with_networks(config, document.networks)
+
+
+def with_networks(config: ClusterConfig, networks: Iterable[ClusterNetwork]) -> ClusterConfig:
+    return replace(config, networks={network.node_network: network for network in networks})
+
+
+def networks_form(config: ClusterConfig) -> list[dict[str, Any]]:
+    return [network.model_dump(exclude_defaults=True) for network in config.networks.values()]
 
 
 def read_document(value: object) -> FleetColumns:
@@ -388,6 +394,7 @@ def write_document(frame: FleetColumns) -> dict[str, Any]:
         "nodes": [_node_form(frame, at) for at in range(len(frame))],
         "instances": [instance_form(instance) for instance in frame.instances.values()],
         **({"mix": mix_form(frame.mix)} if frame.mix else {}),
+        **({"networks": networks_form(frame.config)} if frame.config.networks else {}),
     }
 
 
@@ -422,7 +429,9 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     if attributes.held_for:
         form["held_for"] = list(attributes.held_for)
     if attributes.offer is not None:
-        form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
+        offered = asdict(attributes.offer).items()
+        form["worker"] = True
+        form |= {name: list(values) for name, values in offered if values or name not in NETWORK_ACCESS}
     if frame.nodes.node_ids[at]:
         form["node_id"] = frame.nodes.node_ids[at]
     return form if row["counted"] else {**form, "counted": False}

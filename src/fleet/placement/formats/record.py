@@ -19,6 +19,7 @@ from uuid import UUID
 import numpy as np
 
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.decision import Decision
 from fleet.model.gpu_inventory import NO_GPUS
 from fleet.model.neighbour_rules import NeighbourRules
@@ -136,6 +137,7 @@ def encode_base(view: ClusterView) -> bytes:
     features = [offer.pop("features") for offer in offers]
     user_networks = [offer.pop("user_networks") for offer in offers]
     cpu_features = [offer.pop("cpu_features") for offer in offers]
+    access = [{name: offer.pop(name) for name in document.NETWORK_ACCESS} for offer in offers]
     header = {
         "now_us": frame.now_us,
         "config": frame.config.to_mapping(),
@@ -155,6 +157,10 @@ def encode_base(view: ClusterView) -> bytes:
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],
     }
+    if any(names for form in access for names in form.values()):
+        header["network_access"] = access
+    if frame.config.networks:
+        header["networks"] = document.networks_form(frame.config)
     if offline := [[at, node.offline_pools] for at, node in enumerate(node_index.attributes) if node.offline_pools]:
         header["offline_pools"] = offline
     if pressed := [[at, node.pressed_for] for at, node in enumerate(node_index.attributes) if node.pressed_for]:
@@ -291,6 +297,7 @@ def decode_base(base: bytes) -> DecodedBase:
     source = RecordReader(BASE, base)
     header = source.header
     config = ClusterConfig.from_mapping(header["config"], ignore_unknown=True)
+    config = document.with_networks(config, map(ClusterNetwork.model_validate, header.get("networks", [])))
     node_ids = source.column(header["node_ids"]).tolist()
     ledger = _matrix(source, header["ledger"], LEDGER)
     sample = SampleColumns(_matrix(source, header["sample"], SAMPLE), config)
@@ -310,6 +317,8 @@ def decode_base(base: bytes) -> DecodedBase:
         offers[code] = replace(offers[code], user_networks=tuple(networks))
     for code, features in enumerate(header.get("cpu_features", [])):
         offers[code] = replace(offers[code], cpu_features=tuple(features))
+    for code, form in enumerate(header.get("network_access", [])):
+        offers[code] = replace(offers[code], **{name: tuple(names) for name, names in form.items()})
     for at, code in header.get("offering", []):
         attributes[at] = replace(attributes[at], offer=offers[code])
     for at, problem in header.get("storage_problems", []):

@@ -7,6 +7,7 @@ from typing import Any
 
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
+from fleet.ledger.networks import records
 from fleet.ledger.records import cluster_config
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, StrategyUnavailable
@@ -44,7 +45,7 @@ class Configuration:
             now = self._elapsed()
             generation = self._generation
             try:
-                config = replace(cluster_config.load(self._db), **self.reservations)
+                config = replace(cluster_config.load(self._db), networks=records.load(self._db), **self.reservations)
             except DatabaseUnavailable:
                 if known is None:
                     raise
@@ -60,6 +61,11 @@ class Configuration:
 
     def forget(self) -> None:
         self._generation += 1
+
+    def follow_networks(self) -> None:
+        """For an answer that no transaction will compare with the present records."""
+        if records.load(self._db) != self().networks:
+            self.forget()
 
     def _fresh(self) -> ClusterConfig | None:
         if self._read_generation != self._generation:

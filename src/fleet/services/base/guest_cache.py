@@ -17,6 +17,8 @@ from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool
 from fleet.model.errors import InvalidRequest
 from fleet.model.hardware import is_device, options_of
 from fleet.model.lifecycle import Origin
+from fleet.model.network_access import reported_network
+from fleet.model.node import Offer
 from fleet.model.request import PlacementRequest, Reason, fields_with, guest_needs, image_needs, parse_placement_request
 from fleet.model.request_traits import Role
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, Amounts
@@ -119,6 +121,10 @@ class GuestReader:
             **guest_needs(row.guest),
             "image_needs": self._image_needs[image_key],
         }
+        if self.guests_by_node.config.networks and not body.get("networks"):
+            nodes = self.guests_by_node.node_index
+            offer = nodes.attributes[nodes.index[home]].offer or Offer()
+            body["present_network"] = reported_network(row.guest) or offer.default_network
         amounts = Amounts(cpus=row.cpus, memory_mb=row.memory_mb, disk_gb=row.disk_gb, instances=row.instances)
         unrecoverable = None
         try:

@@ -31,7 +31,7 @@ from fleet.placement.query import PlacementQuery
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.explaining import admitted_count
-from fleet.services.operations import addresses, hardware_moves
+from fleet.services.operations import addresses, hardware_moves, joining
 from fleet.services.operations.migration_destinations import (
     ONLY_ADMIN_NAMES_NODE,
     allowed_destinations,
@@ -68,6 +68,8 @@ class Explanation:
 def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
     """Explain a create. Every stage checks every node."""
     request = drop_zero_amounts(ctx.database, request)
+    ctx.configuration.follow_networks()
+    request = joining.resolved(ctx, namespace, request)
     if request.unique_name:
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
@@ -177,6 +179,10 @@ def explain_request(
         command = replace(command_of(ctx, scenario), names_destinations=names_destinations)
         return Explanation(decision, charged_to, search(scenario, command, verdict) if advises else ())
     first = int(decision.ranked_indices[0])
+    if request.reason is Reason.CREATE:
+        error = joining.foreseen_refusal(ctx, request.namespace or "", request, frame.nodes.attributes[first].offer)
+        if error is not None:
+            return Explanation(decision, {**charged_to, "refuses": {"code": error.code, "detail": error.detail}}, ())
     warnings = _broken_constraints(ctx, request, frame, first)
     warnings += nothing_to_boot.warnings(request, frame.nodes.attributes[first])
     warnings += misspellings.image_warnings(ctx, request, frame.nodes)
@@ -229,6 +235,7 @@ class Capacity:
     found: ShapeCount
     charged_to: dict[str, Any]
     proven: admitted_count.ProvenCount | None = None  # under `SURVIVE=node`
+    by_ranges: admitted_count.RangeCount | None = None
 
     def summary(self) -> dict[str, Any]:
         """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
@@ -247,6 +254,9 @@ class Capacity:
         if payer["fits"] is not None and payer["fits"] < fits:
             fits = payer["fits"]
             binds = f"{payer['payer']} {payer['binds']}"
+        if self.by_ranges is not None and self.by_ranges.fits < fits:
+            fits = self.by_ranges.fits
+            binds = f"range {self.by_ranges.network}"
         fits_at_least = None
         if self.proven is not None and self.proven.fits < fits:
             if self.proven.is_complete:
@@ -280,6 +290,8 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
     shape = under_ceilings(shape, ctx.namespace_limits.ceilings(namespace))
     shape = with_pools(shape, config.new_disks_pool)
+    ctx.configuration.follow_networks()
+    shape = joining.resolved(ctx, namespace, shape)
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
     scenario = scenario_now(ctx, request)
     frame = scenario.frame
@@ -290,7 +302,8 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
         field, problem = misspelled
         raise invalid("pool" if field == "pool" else "data_disk", problem)
     found = count_shape(request, frame)
-    by_sums = Capacity(frame, found, admitted_count.by_payer(scenario, found.locking))
+    by_ranges = admitted_count.by_ranges(ctx, request, frame, found)
+    by_sums = Capacity(frame, found, admitted_count.by_payer(scenario, found.locking), by_ranges=by_ranges)
     if frame.config.survive == "none":
         return by_sums
     most = by_sums.summary()["fits"]

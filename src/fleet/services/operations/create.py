@@ -26,7 +26,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.operations import wait_queue
+from fleet.services.operations import joining, wait_queue
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     CANCELLED,
@@ -102,6 +102,9 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     # A definition with a problem makes the worker check for a domain, and then give up.
     is_cancelled = operation.leased.cancel_requested_at is not None
     definition = operation.definition_from(instance, instance.request.get("snapshot"))
+    closed = joining.why_closed(operation.ctx, instance)
+    if closed is not None:
+        definition = Definition(None, closed)
     return CreateJob(
         definition=Definition(None, CANCELLED) if is_cancelled else definition,
         pinned=instance.is_on_pin,
@@ -202,6 +205,7 @@ def redirect(
     held = [charge.amounts for charge in charges.of_instance(ctx.database, instance.uuid) if charge.role == "primary"]
     if not held:
         return None
+    ctx.configuration.follow_networks()
     # To the pipeline this is an ordinary create. `instance` keeps its own draft from counting as a neighbour.
     body = {**original_request(ctx, instance), "namespace": instance.namespace, "instance": instance.uuid}
     why: dict[str, Any] = {"previous_node": leased.node, "reason": reason}

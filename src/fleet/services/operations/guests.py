@@ -8,6 +8,7 @@ from fleet.config import ConfigError
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger import updates
 from fleet.ledger.apply import apply
+from fleet.ledger.networks import members
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import events, instances, migration, operations
@@ -27,7 +28,7 @@ from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
-ABILITIES_CHARACTERS_MAX: Final = 32_768  # every cluster view contains them
+ABILITIES_CHARACTERS_MAX: Final = 98_304  # every cluster view contains them; a VLAN takes about 80
 FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
 _START_CAUSES: Final = {StopCause.HOST: "its node was restarted", StopCause.BLOCKED: "its node was blocked in Ceph"}
 
@@ -92,6 +93,8 @@ def offer_record(scope: NodeScope, uuid: Id, record: DomainRecord) -> bool:
 def report_facts(scope: NodeScope, node_id: int, uuid: Id, guest: GuestInfo) -> None:
     scope.require(node_id)
     apply(scope.db, [Plan(changes=(InstanceChange(uuid=uuid, on_node=node_id, guest=facts_of(guest)),))])
+    if guest.addresses:
+        members.follow_report(scope.db, uuid, node_id)
 
 
 @node_call("guests.user_data")

@@ -31,7 +31,9 @@ from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.hardware import NO_HARDWARE
 from fleet.model.image import Firmware, Image, without_queries
+from fleet.model.labels import is_label
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.network import NETWORKS_MAX
 from fleet.model.newer_record import VOIDED_KINDS
 from fleet.model.operation import (
     CREATING_STEP,
@@ -51,6 +53,7 @@ from fleet.model.stored_request import without_fields
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
+from fleet.services.operations import moved_networks
 from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 from fleet.services.operations.hardware_moves import assignment_on
 from fleet.services.operations.submit import TRIES_MAX
@@ -283,7 +286,7 @@ class HeldOperation:
             own_firmware=firmware,
             ssh_keys=tuple(instance.request.get("ssh_keys", ())),
             user_data=instance.request.get("user_data", ""),
-            networks=tuple(instance.request.get("networks", ())),
+            networks=moved_networks.of_new_domain(self.db, instance, self.leased.node),
             interfaces=domain_interfaces(self.db, instance, is_new=is_new),
             gateway_routes=has_gateway_routes(self.db, instance, is_new=is_new),
             host_name=instance.guest.get("host_name", ""),
@@ -435,6 +438,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
     }
     if guest.macs is not None:
         facts["macs"] = valid_macs(guest.macs)
+    if guest.networks:
+        facts["networks"] = [name for name in guest.networks[:NETWORKS_MAX] if is_label(name)]
     if guest.host_name:
         facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
     if guest.seed_utc_offset_seconds is not None and abs(guest.seed_utc_offset_seconds) <= UTC_OFFSET_SECONDS_MAX:

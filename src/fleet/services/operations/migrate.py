@@ -58,6 +58,7 @@ from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.migration import BANDWIDTH_MB, THROTTLE_SECONDS_DEFAULT
+from fleet.model.node import Offer
 from fleet.model.operation import (
     KEEPS_PIN,
     Interruption,
@@ -73,7 +74,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.operations import addresses, clean, hardware_moves, stalls
+from fleet.services.operations import addresses, clean, hardware_moves, moved_networks, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     CANCELLED,
@@ -343,9 +344,12 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         if target is None:
             return job
         reported = reported_abilities(db, target)
+        endpoint = target.endpoint
+        if endpoint is not None:
+            endpoint = moved_networks.endpoint_for(db, instance, endpoint, Offer.reported(reported))
         return replace(
             job,
-            landing=target.endpoint,
+            landing=endpoint,
             uefi_code=reported.get("uefi_code", ""),
             keeps_io_thread=Feature.IO_THREAD in reported.get("features", ()),
         )

@@ -33,7 +33,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.disk_snapshots import catalogue, history
-from fleet.services.operations import addresses
+from fleet.services.operations import addresses, joining
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
 from fleet.services.scheduling.admit import Planner
 from fleet.services.scheduling.auto_spawn import request_node
@@ -95,6 +95,7 @@ class Creation:
             guards=on.guards,
             key=None if self.keyed is None else (self.keyed, self.response(on.node).kept()),
             instance=self.instance,
+            joins=joining.joins_on(on, self.instance.request),
             operation=self.operation(on),
             disk_snapshot=Reading(snapshot) if snapshot else None,
             decision=on.decision,
@@ -152,6 +153,7 @@ def prepare(
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
     ctx.namespace_limits.require_few_errors(namespace)
     request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
+    request = joining.resolved(ctx, namespace, request)
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
@@ -182,6 +184,8 @@ def place_new(ctx: Context, new: Creation, make_plan: Planner | None = None) -> 
         return finish(ctx, new, placed)
     if isinstance(placed, Outdated):
         raise NoSuch("snapshot" if placed.what == "snapshot" else "namespace")  # it has just been deleted
+    if "network_access" in placed.counts:  # the record may be newer than the first check
+        joining.resolved(ctx, new.instance.namespace, new.instance.request)
     placed_event.log_refused(new.uuid, new.instance.namespace, placed)
     if placed.code == "out_of_capacity" and placed.frame is not None and not new.instance.request.make_room:
         request_node(ctx, new.applicant.request, placed.frame)

@@ -29,6 +29,7 @@ from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.operations import joining
 from fleet.services.operations.new_instance import Created, Creation, placement_request
 from fleet.services.scheduling import over_claim
 from fleet.services.scheduling.auto_spawn import request_node
@@ -49,7 +50,7 @@ _log = get_logger(__name__)
 
 def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None) -> Created | Refusal:
     """Store a refused instance as pending if it asks to wait, or if a task makes room for it."""
-    can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
+    can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy", "range_full"}
     if not (task or (can_help and new.instance.request.wait_for_capacity_seconds)):
         return refusal
     request = new.applicant.request
@@ -123,6 +124,7 @@ def _place_pending(ctx: Context, pending: _Pending, excluded: Collection[int]) -
             charge=new.charge(on),
             guards=on.guards,
             changes=(placed,),
+            joins=joining.joins_on(on, new.instance.request),
             operation=new.operation(on),
             decision=on.decision,
             events=new.events(on, waited=True),
@@ -226,6 +228,7 @@ class WaitQueue:
     def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
         ctx = self._ctx
         closed_pools.require_open_for(ctx.configuration(), request.namespace, request)
+        joining.resolved(ctx, request.namespace or "", request)
         refusal = self._check(uuid, request)
         if refusal:
             return refusal

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.apply import apply
-from fleet.ledger.checks import observed_domains
+from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
@@ -153,5 +153,7 @@ def record_instance(
         raise Conflict(f"namespace {namespace} is deleted; adopt the domain into another one")
     if not written:
         raise Conflict(f"the domain is already the instance {instance.name} ({instance.uuid})", instance=instance.uuid)
+    if request.interfaces:  # before its range hands the address out again
+        address_list.complete(db)
     notify(ctx, node.node_id)
     return instance

@@ -8,7 +8,8 @@ from functools import partial
 from typing import Any, Final
 
 from fleet.ledger import updates
-from fleet.ledger.checks import observed_domains
+from fleet.ledger.checks import address_list, observed_domains
+from fleet.ledger.networks import unknown_guests
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
@@ -202,6 +203,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
     for found in domain_comparison.with_hardware_first(whole.differences):
         if found.domain is not None and (_has_other_disks(found) or _needs_charge(ctx, found, found.domain)):
             copies[found.uuid].append((found, found.domain))
+    incomplete = set(whole.unanswered)
     for places in copies.values():
         best = [(found, domain) for found, domain in places if domain.state.holds_capacity] or places
         for found, domain in best:
@@ -230,8 +232,13 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 except (Conflict, NotFound, ValueError) as error:
                     result = "skipped"
                     note = str(error)
+            if result == "skipped" and domain.request.get("interfaces"):
+                incomplete.add(found.node.name)
             row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
             yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
+    if not dry_run:
+        address_list.complete(ctx.database)
+        unknown_guests.after_rebuild(ctx.database, incomplete)
 
 
 def _without_image(domain: Domain) -> str:

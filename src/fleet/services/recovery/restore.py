@@ -11,6 +11,7 @@ from typing import Any, Final
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
+from fleet.ledger.networks import unknown_guests
 from fleet.ledger.nodes import blocks, drains, maintenance_nodes
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import descents, disk_snapshots, instances, migration, operations, tasks, waiting
@@ -39,6 +40,7 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     disk_snapshots.end_rotations(db)
     descents.forget_all(db)
     blocks.forget(db)
+    unknown_guests.after_restore(db)
     apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
     return rows
 

@@ -6,7 +6,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import events
 from fleet.model.admission import Admitted
-from fleet.model.errors import DatabaseUnavailable
+from fleet.model.errors import DatabaseUnavailable, NetworksChanged
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import DecisionView
 from fleet.services.scheduling import survival_proof
@@ -29,6 +29,9 @@ def admit(ctx: Context, view: DecisionView, tries: Sequence[tuple[Candidate, Pla
             attempts = survival_proof.apply_with_proof(ctx, candidates, plans, began)
         else:
             attempts = [Attempt(outcome) for outcome in apply(ctx.database, plans)]
+    except NetworksChanged:
+        ctx.configuration.forget()
+        raise
     except DatabaseUnavailable as error:
         for candidate in candidates:
             log_write_failure(candidate.charge.instance_uuid, candidate.node, error)

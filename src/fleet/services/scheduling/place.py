@@ -5,6 +5,8 @@
 | admitted, or placed already             | `Placed`                                                        |
 | it is full or locked, or a rule broke   | the next node; after the last, a new decision on a fresh view   |
 | the claim or the cluster is full        | a `Refusal`, because no other node can help                     |
+| the range of its network is full        | a `Refusal`                                                     |
+| the record of its network has changed   | a new decision                                                  |
 | a veto                                  | the next node; later decisions leave this one out               |
 | a row that the plan needs has changed   | `Outdated`                                                      |
 
@@ -20,7 +22,7 @@ from fleet.ledger.plan import Outdated
 from fleet.ledger.records import decisions, events
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
 from fleet.model.decision import Decision
-from fleet.model.errors import DatabaseUnavailable
+from fleet.model.errors import DatabaseUnavailable, NetworksChanged, RangeFull
 from fleet.model.neighbour_rules import warnings_of
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
@@ -34,6 +36,7 @@ from fleet.services.scheduling.advice import remedies_for
 from fleet.services.scheduling.attempt import Attempt, Veto
 from fleet.services.scheduling.decided import Applicant, Decided, Notes, decide
 
+NETWORK_CHANGES_MAX = 3
 COUNTER_STAGES = ("sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots", "gpu")
 
 
@@ -100,6 +103,7 @@ class _History:
     began: float
     notes: list[Mapping[str, Any]] = field(default_factory=list)
     vetoes: dict[str, Veto] = field(default_factory=dict)  # by node
+    network_changes: int = 0
     last_vetoed: Decided | None = None  # the decision that offered the last of these nodes
 
 
@@ -108,9 +112,11 @@ def place(ctx: Context, applicant: Applicant, make_plan: Planner) -> Placed | Re
     history = _History(began=ctx.elapsed())
     decided = _read_and_decide(ctx, applicant, fresh_since=None)
     if decided.refused:  # a refusal counts only on a view that was read after the request arrived
+        if "network_access" in decided.decision.counts:
+            ctx.configuration.follow_networks()
         decided = _read_and_decide(ctx, applicant, fresh_since=history.began)
     ctx.fault("place_after_decide")
-    while not decided.refused:  # only a new veto causes another round
+    while not decided.refused:  # only a new veto or a changed network causes another round
         result = _walk(ctx, decided, make_plan, history)
         if not isinstance(result, Decided):
             return result
@@ -167,7 +173,15 @@ def _walk(
             history.notes += decided.notes
             continue
         candidate = decided.candidate(step, history.notes)
-        (attempt,) = admit(ctx, decided.view, [(candidate, make_plan)], history.began)
+        try:
+            (attempt,) = admit(ctx, decided.view, [(candidate, make_plan)], history.began)
+        except RangeFull as full:
+            return Refusal(full.code, full.detail, stage="addresses", transient=True, extra=full.extra)
+        except NetworksChanged:
+            history.network_changes += 1
+            if history.network_changes > NETWORK_CHANGES_MAX:
+                raise
+            return decide_again(fresh_since=ctx.elapsed())
         deadline += attempt.planning_seconds
         match attempt.outcome:
             case Admitted() | AlreadyPlaced():

@@ -34,7 +34,7 @@ View = Callable[[Any], Any]
 # The summary of these refusals names no node, so a tenant reads all of it.
 _OPEN_CODES: Final = {
     *("claim_exceeded", "quota_exceeded", "placement_busy", "labels_unmatched", "no_nodes", "no_gpu_nodes"),
-    *("unknown_image", "node_not_found"),
+    *("unknown_image", "node_not_found", "range_full"),
 }
 _OPEN_STAGES: Final = {
     ("invalid_request", "networks"),
@@ -168,6 +168,7 @@ _PROBLEM: Final = fields(
     *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
     *("used_bytes", "needed_bytes", "limit_bytes", "free_bytes"),
     *("count", "fits", "exact"),  # of a group
+    *("network", "addresses_total", "addresses_used"),
     "short_resources",
     "node",  # the one that the request was pinned to
     errors=fields("field", "message"),

@@ -24,6 +24,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment, locked_mb_of
 from fleet.model.lifecycle import InstanceState
+from fleet.model.network_access import reported_network
 from fleet.model.request import (
     CPUS_MAX,
     NOT_FOR_PLACEMENT,
@@ -186,6 +187,8 @@ def original_request(ctx: Context, instance: InstanceView, *, has_network_root: 
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)
+    if ctx.configuration().networks and not body.get("networks"):
+        body["present_network"] = reported_network(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
     if needs := image_needs(image, has_network_root=has_network_root):
         body["image_needs"] = needs.model_dump()

@@ -18,7 +18,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.operations import wait_queue
+from fleet.services.operations import joining, wait_queue
 from fleet.services.operations.new_instance import Created, place_new, placement_request, prepare, replayed, with_image
 from fleet.services.scheduling.advice import rehearsal_after_moves
 from fleet.services.scheduling.place import Refusal
@@ -29,7 +29,7 @@ QUICK_INSTANCES_MAX = 20_000  # the survey of a larger fleet would delay a refus
 
 def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = False) -> Task:
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
-    request = drop_zero_amounts(ctx.database, request)
+    request = joining.resolved(ctx, namespace, drop_zero_amounts(ctx.database, request))
     since = now_us(ctx.database)
     frame = ctx.views.peek().frame
     placement = placement_request(namespace, *with_image(ctx, namespace, request))

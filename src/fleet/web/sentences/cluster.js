@@ -73,6 +73,9 @@ export const CLUSTER = {
     `The counter${named(counter)} held less than the instance gave back, and was set to zero`,
   "two instances have the same address": ({ address, network }) =>
     `Two instances share the address${named(address)}${phrase(" in the network ")(network)}`,
+  "network created": ({ name }) => `The network${named(name)} was created`,
+  "network updated": ({ name }) => `The network${named(name)} was updated`,
+  "network deleted": ({ name }) => `The network${named(name)} was deleted`,
   "database restored": ({ ended }) =>
     `The database was restored from a backup${ended ? `, which ended ${counted(ended, "operation")}` : ""}`,
   "deleted instances will be removed": ({ starts_in_days: days }) =>

@@ -6,12 +6,13 @@ import numpy as np
 import pytest
 
 from fleet.model.errors import InvariantViolation
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
-from tests.documents import a_node
+from tests.documents import a_document, a_node
 from tests.support.stage_order import PROMISED
-from tests.unit.placement.decisions import request_of, view_of
+from tests.unit.placement.decisions import request_of
 
 CASES = [
     pytest.param(item, example, id=f"{item.name}: {example.text}")
@@ -30,7 +31,8 @@ def test_stages_are_in_documented_order() -> None:
 @pytest.mark.parametrize(("item", "example"), CASES)
 def test_example(item: NamedStage, example: Example) -> None:
     others = [a_node(**other) for other in example.others]
-    frame = view_of(a_node(**example.node), *others, config=example.config, instances=example.instances).frame
+    document = a_document(a_node(**example.node), *others, config=example.config, instances=example.instances)
+    frame = ClusterView.from_json({**document, "networks": list(example.networks)}).frame
 
     steps = walk_stages([item], PlacementQuery.of(request_of(**example.request), frame), frame, explain=True).steps
 

@@ -73,6 +73,7 @@ sf_mariadb_table_grants:
   namespace_quotas: {api: *all, reconciler: [SELECT, UPDATE]}
   # An update of created_at locks the namespace.
   namespaces: {api: *no_delete, reconciler: [SELECT, UPDATE:created_at]}
+  networks: {api: *all, reconciler: [SELECT, UPDATE:last_address]}
   node_blocks: {api: *no_delete, reconciler: *no_delete}
   node_gpu_pools: {api: *all, reconciler: *all}
   node_gpus: {api: *all, reconciler: *all}

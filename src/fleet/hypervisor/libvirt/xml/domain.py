@@ -27,7 +27,7 @@ from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, r
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
     DIGEST,
-    INTERFACE_SOURCES,
+    Attachment,
     attach,
     digest_of,
     forwarding_address,
@@ -73,6 +73,7 @@ class ParsedDomain:
     is_tunable: bool
     is_rescue: bool
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
+    attachments: tuple[Attachment, ...]
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
     disks: tuple[DefinedDisk, ...]  # meaningful only if fleet has created the domain
@@ -302,6 +303,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
             for interface in domain.iterfind("devices/interface")
             if (address := interface.find("mac")) is not None
         ),
+        attachments=tuple(map(Attachment.of, domain.iterfind("devices/interface"))),
         forwarded_from=metadata.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
         disks=defined_disks,
@@ -344,11 +346,10 @@ def moved_definition(
             boot.text = moved(Path(boot.text))
     forwarded_from = ""
     for interface in domain.iterfind("devices/interface"):
-        sources = {value for element in interface.findall("source") for value in element.attrib.values()}
-        same_kind = (one for one in here if INTERFACE_SOURCES[one.kind] == interface.get("type"))
-        network = next((one for one in same_kind if one.kind == NetworkKind.USER or one.source in sources), None)
+        attachment = Attachment.of(interface)
+        network = attachment.among(here)
         if network is None:
-            raise refused(f"the guest is on a network that NODE_NETWORKS does not name: {sources}")
+            raise refused(f"the guest is on a network that NODE_NETWORKS does not name: {set(attachment.sources)}")
         # The default network may have another name on the destination.
         name = next(iter(there), "") if network is here[0] and network.name not in there else network.name
         if name not in there:

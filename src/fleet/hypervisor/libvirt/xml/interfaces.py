@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple, Self
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, remove
@@ -14,6 +14,20 @@ from fleet.model.network import NetworkKind, NodeNetwork
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
 DIGEST: Final = "interfaces_sha256"  # in the metadata: what the definition and the seed were made for
+
+
+class Attachment(NamedTuple):
+    interface_type: str
+    sources: frozenset[str]
+
+    @classmethod
+    def of(cls, interface: ET.Element) -> Self:
+        sources = (value for element in interface.findall("source") for value in element.attrib.values())
+        return cls(interface.get("type", ""), frozenset(sources))
+
+    def among(self, networks: Sequence[NodeNetwork]) -> NodeNetwork | None:
+        same_kind = (one for one in networks if INTERFACE_SOURCES[one.kind] == self.interface_type)
+        return next((one for one in same_kind if one.kind == NetworkKind.USER or one.source in self.sources), None)
 
 
 def put_interfaces(devices: ET.Element, interfaces: Sequence[Interface], networks: Sequence[NodeNetwork]) -> None:

@@ -1,12 +1,26 @@
 """What tenants may use: quotas, networks and ceilings. Earlier releases ignore all of it."""
 
 from alembic import op
-from sqlalchemy import JSON, BigInteger, Column, String
+from sqlalchemy import JSON, BigInteger, Boolean, Column, String
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
 revision = "r0027"
 down_revision = "r0026"
+
+
+def _add_networks() -> None:
+    op.create_table(
+        "networks",
+        Column("node_network", String(63), primary_key=True),
+        Column("name", String(63), nullable=False),
+        Column("definition", JSON, nullable=False),
+        Column("last_address", String(39)),
+        Column("created_at", BigInteger, nullable=False),
+        **TABLE_OPTIONS,
+    )
+    op.add_column("nodes", Column("awaits_rebuild", Boolean, nullable=False, server_default="0"))
+    op.create_index("ix_nodes_awaits_rebuild", "nodes", ["awaits_rebuild"])
 
 
 def upgrade() -> None:
@@ -19,6 +33,7 @@ def upgrade() -> None:
         Column("expires_at", BigInteger, nullable=False),
         **TABLE_OPTIONS,
     )
+    _add_networks()
     op.create_table(
         "namespace_quotas",
         Column("namespace", String(63), primary_key=True),
@@ -35,6 +50,9 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
+    op.drop_index("ix_nodes_awaits_rebuild", "nodes")
+    op.drop_column("nodes", "awaits_rebuild")
+    op.drop_table("networks")
     op.drop_column("charges", "spare_disk_gb")
     op.drop_table("namespace_quotas")
     op.drop_column("namespaces", "ceilings")

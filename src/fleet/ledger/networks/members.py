@@ -1,0 +1,144 @@
+"""The interfaces on a node network, and the addresses that unfiltered guests are known to use there."""
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Record, Source, Sql
+from fleet.ledger.networks import records
+from fleet.ledger.records import addresses
+from fleet.ledger.records.addresses import Address
+from fleet.ledger.records.instance_states import STATE
+from fleet.model.cluster_network import ClusterNetwork
+from fleet.model.fixed_addresses import ADDRESSES_MAX, without_prefix
+from fleet.model.guest_address import valid_addresses
+from fleet.model.interfaces import Interface, interfaces_of
+from fleet.model.node import Offer
+
+ROWS_PER_READ: Final = 1000
+
+_COLUMNS = f"""
+    i.uuid, i.namespace, i.name, {STATE} AS state, JSON_EXTRACT(i.request, '$.networks') AS networks,
+    JSON_EXTRACT(i.request, '$.fixed_addresses') AS fixed_addresses,
+    JSON_EXTRACT(i.request, '$.interfaces') AS interfaces,
+    JSON_EXTRACT(i.guest, '$.addresses') AS reported, JSON_EXTRACT(i.guest, '$.networks') AS present
+"""
+# A deleted instance counts while its guest may still run.
+PAGE = Sql(f"""
+    SELECT {_COLUMNS} FROM instances i
+    WHERE i.uuid > :after [AND i.namespace = :namespace] AND JSON_EXTRACT(i.request, '$.external') IS NULL
+        AND (i.state <> 'deleted' OR i.uuid IN (
+            SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running')))
+        AND COALESCE(
+            INSTR(COALESCE(JSON_EXTRACT(i.request, '$.networks'), JSON_EXTRACT(i.guest, '$.networks')), :quoted) > 0,
+            i.node_id IN :by_default)
+    ORDER BY i.uuid LIMIT :limit
+""")
+ONE = Sql(f"SELECT {_COLUMNS} FROM instances i WHERE i.uuid = :uuid AND i.node_id = :node_id AND i.state <> 'deleted'")
+OFFERS = Sql("""
+    SELECT id, JSON_EXTRACT(worker, '$.networks') AS networks,
+        JSON_EXTRACT(worker, '$.absent_default') AS absent_default
+    FROM nodes WHERE worker IS NOT NULL [AND id = :node_id]
+""")
+HELD = Sql("SELECT address FROM instance_addresses WHERE network = :network AND instance_uuid = :uuid")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    instance_uuid: str
+    namespace: str
+    name: str
+    state: str
+    interface: Interface
+    reported: Sequence[str]  # those in the subnet; none for a filtered guest, which can use no other than its own
+
+    @property
+    def assigned(self) -> list[str]:
+        return [without_prefix(address) for address in self.interface.addresses]
+
+    @property
+    def addresses(self) -> list[str]:
+        return list(dict.fromkeys([*self.assigned, *self.reported]))
+
+
+def of(source: Source, network: ClusterNetwork, namespace: str | None = None, after: str = "") -> Iterator[Member]:
+    """Yield them by uuid."""
+    name = network.node_network
+    by_default = [node_id for node_id, default in _defaults(source).items() if default == name]
+    selection = {"namespace": namespace, "quoted": json.dumps(name), "by_default": by_default}
+    has_more = True
+    while has_more:
+        rows = PAGE.all(source, **selection, after=after, limit=ROWS_PER_READ)
+        for row in rows:
+            after = row["uuid"]
+            yield _member(row, network)
+        has_more = len(rows) == ROWS_PER_READ
+
+
+def hold_known(conn: Connection, network: ClusterNetwork, member: Member) -> None:
+    """Keep the member's addresses from other guests. If another instance has one, it is not handed out either."""
+    for address in sorted(member.addresses):
+        addresses.take(conn, member.instance_uuid, Address(network.node_network, address))
+
+
+def follow_report(db: Database, uuid: str, node_id: int) -> None:
+    """Hold the addresses that a guest reports now, in place of earlier ones. One that reports none keeps those."""
+    networks = {name: network for name, network in records.load(db).items() if network.range}
+    row = ONE.first(db, uuid=uuid, node_id=node_id) if networks else None
+    if row is None:
+        return
+    names = json.loads(row["networks"] or row["present"] or "[]") or _defaults(db, node_id).values()
+    members = {name: _member(row, networks[name]) for name in sorted(names) if name in networks}
+    reporting = {name: member for name, member in members.items() if member.reported}
+
+    def work(conn: Connection) -> None:
+        for name, member in reporting.items():
+            held = HELD.scalars(conn, network=name, uuid=uuid)
+            if ONE.first(conn, uuid=uuid, node_id=node_id) == row:  # or else it may just have got one of these
+                for address in sorted(set(held).difference(member.addresses)):
+                    addresses.DELETE.run(conn, network=name, address=address, uuid=uuid)
+            hold_known(conn, networks[name], member)
+
+    if reporting:
+        db.unit(work)
+
+
+def release_reported(conn: Connection, network: ClusterNetwork, member: Member) -> None:
+    where = {"network": network.node_network, "uuid": member.instance_uuid}
+    for address in set(HELD.scalars(conn, **where)).difference(member.assigned):
+        addresses.DELETE.run(conn, where, address=address)
+
+
+def _defaults(source: Source, node_id: int | None = None) -> dict[int, str]:
+    defaults = {}
+    for row in OFFERS.all(source, node_id=node_id):
+        lists = {name: tuple(json.loads(row[name] or "[]")) for name in ("networks", "absent_default")}
+        defaults[row["id"]] = Offer(**lists).default_network
+    return defaults
+
+
+def _member(row: Record, network: ClusterNetwork) -> Member:
+    interfaces = interfaces_of(
+        row["uuid"],
+        {
+            "networks": json.loads(row["networks"] or "[]"),
+            "fixed_addresses": json.loads(row["fixed_addresses"] or "{}"),
+            "interfaces": json.loads(row["interfaces"] or "{}"),
+        },
+    )
+    (interface,) = (one for one in interfaces if one.network in {"", network.node_network})
+    reported = [] if interface.filtered else valid_addresses(json.loads(row["reported"] or "[]"))
+    in_subnet = [str(ip_address(address)) for address in reported if network.has_in_subnet(address)]
+    return Member(
+        instance_uuid=row["uuid"],
+        namespace=row["namespace"],
+        name=row["name"],
+        state=row["state"],
+        interface=interface,
+        reported=in_subnet[:ADDRESSES_MAX],  # a guest can report anything, and must not use up the range
+    )

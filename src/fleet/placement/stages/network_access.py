@@ -1,0 +1,109 @@
+"""network_access: keep the nodes on which the instance may be on its networks, or else on the node's first one.
+
+It applies only to cluster networks, and to networks that a node closes to tenants.
+"""
+
+from collections.abc import Callable
+
+from fleet.model.network_access import may_change, may_join, missing_features, networks_on
+from fleet.model.node import Offer
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
+from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
+
+CLOSED = DropReason("network_closed", "the network that the instance would join is not open to its namespace")
+UNABLE = DropReason("cannot_filter", "the node cannot filter, or cannot give a guest an address, on that network")
+CHANGES = DropReason("network_would_change", "the move would take the guest onto or off a cluster network")
+UNKNOWN = DropReason("first_network_unknown", "its worker has not said whether its first network is a cluster network")
+
+
+def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
+    if not frame.nodes.offers or not (frame.config.networks or query.request.networks):
+        return None
+    instance = frame.instances.get(query.request.instance or "")
+    home = frame.nodes.index.get(instance.node or "") if instance else None
+    reasons = {
+        offer: why_no_join(query, frame, offer) if home is None else _why_no_move(query, frame, home, offer)
+        for offer in frame.nodes.offers
+    }
+
+    def has(reason: DropReason) -> Callable[[Offer], bool]:
+        return lambda offer: reasons[offer] is reason
+
+    offers = frame.nodes.coded("offer")
+    dropped = [(reason, offers.where(has(reason))) for reason in STAGE.reasons if reason in reasons.values()]
+    if not (query.request.networks or query.request.external) and _has_guarded_default(frame):
+        dropped.append((UNKNOWN, ~offers.has_value() & frame.nodes.coded("backend").equal("libvirt")))
+    return dropped or None
+
+
+def _has_guarded_default(frame: FleetColumns) -> bool:
+    defaults = (frame.config.networks.get(offer.default_network) for offer in frame.nodes.offers)
+    return any(network is not None and network.is_guarded for network in defaults)
+
+
+def why_no_join(query: PlacementQuery, frame: FleetColumns, offer: Offer) -> DropReason | None:
+    networks = frame.config.networks
+    for name in networks_on(query.request, offer):
+        if not may_join(networks, query.namespace, name, offer.closed_networks):
+            return CLOSED
+        record = networks.get(name)
+        gets_interface = record is not None and record.range is not None and not query.request.external
+        if gets_interface and (name in offer.user_networks or missing_features(networks[name], offer)):
+            return UNABLE
+    return None
+
+
+def _why_no_move(query: PlacementQuery, frame: FleetColumns, home: int, offer: Offer) -> DropReason | None:
+    """A guest keeps the networks that it names, and the one that its node has reported if the next node has it."""
+    request = query.request
+    if request.networks or request.external or request.present_network in offer.networks:
+        return None
+    at_home = frame.nodes.attributes[home].offer
+    present = request.present_network or (at_home.default_network if at_home else "")
+    return None if may_change(frame.config.networks, present, offer.default_network) else CHANGES
+
+
+def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
+    return {"networks": list(networks_on(query.request, frame.nodes.attributes[at].offer))}
+
+
+_NODE = {"worker": True, "networks": ["lan", "trunk-20"], "closed_networks": ["trunk-20"]}
+_RESTRICTED = [{"name": "prod", "node_network": "lan", "namespaces": ["shop"]}]
+_WITH_RANGE = [{"name": "prod", "node_network": "lan", "subnet": "192.0.2.0/24", "range": "192.0.2.50-192.0.2.99"}]
+
+STAGE = Filter(
+    order=10.2,
+    reasons=(CLOSED, UNABLE, CHANGES, UNKNOWN),
+    drops=drops,
+    figures=figures,
+    spares_resize_home=True,
+    examples=(
+        Example("a network without a record", request={"namespace": "ci", "networks": ["lan"]}, node=_NODE),
+        Example("a VLAN without a record", CLOSED, request={"namespace": "ci", "networks": ["trunk-20"]}, node=_NODE),
+        Example(
+            "the first network is its namespace's", request={"namespace": "shop"}, node=_NODE, networks=_RESTRICTED
+        ),
+        Example(
+            "the first network is another's", CLOSED, request={"namespace": "ci"}, node=_NODE, networks=_RESTRICTED
+        ),
+        Example("a range", node={**_NODE, "features": ["interfaces", "filter"]}, networks=_WITH_RANGE),
+        Example("a range, and no filter", UNABLE, node={**_NODE, "features": ["interfaces"]}, networks=_WITH_RANGE),
+        Example(
+            "a node whose worker has not reported",
+            UNKNOWN,
+            node={"backend": "libvirt"},
+            others=[{"name": "n2", **_NODE}],
+            networks=_RESTRICTED,
+        ),
+        Example(
+            "a guest from a node with another first network",
+            CHANGES,
+            request={"reason": "migrate", "instance": "web"},
+            node=_NODE,
+            others=[{"name": "n2", "worker": True, "networks": ["nat"]}],
+            instances=[{"uuid": "web", "node": "n2"}],
+            networks=_RESTRICTED,
+        ),
+    ),
+)

@@ -1,0 +1,42 @@
+"""Keeps a guest that names no network from changing it by a move, if a cluster network is concerned.
+
+The stage `network_access` has chosen a suitable node, but on cached records, and perhaps long ago.
+"""
+
+from dataclasses import replace
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.networks import records
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.domain import MigrationEndpoint
+from fleet.model.network_access import may_change, reported_network
+from fleet.model.node import Offer
+
+
+def of_new_domain(db: Database, instance: InstanceView, node: str | None) -> tuple[str, ...]:
+    """Return the networks for a domain on this node. Empty: its first."""
+    present = reported_network(instance.guest)
+    if instance.request.get("networks") or not present:
+        return tuple(instance.request.get("networks", ()))
+    networks = records.load(db)
+    return (present,) if networks and not may_change(networks, present, offer_of(db, node).default_network) else ()
+
+
+def endpoint_for(
+    db: Database, instance: InstanceView, endpoint: MigrationEndpoint, destination: Offer
+) -> MigrationEndpoint:
+    """The source puts the guest on the first of the endpoint's networks, if its own is not among them."""
+    if instance.request.get("networks") or not endpoint.networks:
+        return endpoint
+    present = reported_network(instance.guest) or offer_of(db, instance.node).default_network
+    default = destination.default_network
+    offered = endpoint.networks
+    if default in offered and may_change(records.load(db), present, default):
+        return replace(endpoint, networks={default: offered[default], **offered})  # the ledger stores them sorted
+    return replace(endpoint, networks={present: offered[present]} if present in offered else {})
+
+
+def offer_of(db: Database, node: str | None) -> Offer:
+    found = node_registry.get(db, node or "")
+    return Offer.reported(found.worker) if found and found.worker else Offer()

@@ -1,0 +1,89 @@
+"""A record and the guests that were there before it."""
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.networks import allocation, changes, members, records
+from fleet.model.errors import Conflict
+from tests.support import fleet_setup
+from tests.support.network_setup import PROD, THREE, address_of, define, host, remove, report
+from tests.support.placement_setup import context, created
+
+
+@pytest.fixture
+def ctx(db):
+    ctx = context(db)
+    host(ctx, "a", "lan", "dmz")
+    return ctx
+
+
+def test_earlier_interfaces_are_listed_and_keep_their_addresses(db, ctx):
+    created(ctx, name="named", networks=["lan"], fixed_addresses={"lan": {"addresses": ["192.0.2.10/24"]}})
+    report(ctx, created(ctx, name="dhcp"), addresses=("192.0.2.11", "172.17.0.1"))
+    report(ctx, created(ctx, name="elsewhere"), addresses=("192.0.2.12",), networks=("dmz",))
+
+    network = define(ctx, **THREE)
+
+    listed = {member.name: (member.addresses, member.interface.filtered) for member in members.of(db, network)}
+    assert listed == {"named": (["192.0.2.10"], False), "dhcp": (["192.0.2.11"], False)}
+    new = created(ctx, PROD)
+    assert address_of(ctx, new) == "192.0.2.12"
+    remove(ctx, new)
+    changes.delete(db, "prod")
+    assert allocation.room(db, network).used == 1
+
+
+def test_only_the_last_reported_address_of_an_unfiltered_guest_is_held(db, ctx):
+    old = created(ctx)
+    network = define(ctx, **THREE)
+    for reported in (("192.0.2.11",), ("192.0.2.10",), ()):
+        report(ctx, old, addresses=reported)
+
+    new = created(ctx)
+    report(ctx, new, addresses=("192.0.2.12",))
+
+    assert address_of(ctx, new) == "192.0.2.11"
+    assert allocation.room(db, network).free == 1
+
+
+def test_addresses_in_use_keep_the_range_and_the_record(db, ctx):
+    network = define(ctx, **THREE)
+    created(ctx, PROD, name="web")
+
+    for change in ({"range": "192.0.2.11-192.0.2.12"}, {"range": None}, {"gateway": "192.0.2.10"}):
+        with pytest.raises(Conflict, match=r"192\.0\.2\.10 of tenant/web"):
+            changes.update(db, "prod", change)
+    with pytest.raises(Conflict, match="in use"):
+        changes.delete(db, "prod")
+
+    assert records.on(db, "lan") == network
+    assert "prod" in [blocker.name for blocker in blockers(db, "r0026")]
+    changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.10"})
+
+
+def test_guest_can_become_the_dns_server_of_its_network(db, ctx):
+    define(ctx, **THREE)
+
+    changes.update(db, "prod", {"dns": [address_of(ctx, created(ctx, PROD))]})
+
+    with pytest.raises(Conflict, match="in use"):
+        changes.delete(db, "prod")
+
+
+def test_range_cannot_grow_over_a_floating_address(db, ctx):
+    define(ctx, **THREE)
+    created(ctx, PROD)
+    floating = "JSON_SET(request, '$.interfaces.lan.floating', JSON_ARRAY('192.0.2.20'))"
+    fleet_setup.execute(db, f"UPDATE instances SET request = {floating}")
+
+    with pytest.raises(Conflict, match="floating"):
+        changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.20"})
+
+
+def test_each_name_means_one_network(db, ctx):
+    define(ctx)
+
+    for name, on in (("prod", "dmz"), ("second", "lan"), ("lan", "dmz"), ("second", "prod")):
+        with pytest.raises(Conflict):
+            define(ctx, on=on, name=name)
+    assert list(records.load(db)) == ["lan"]

@@ -1,0 +1,132 @@
+"""Only its namespaces come onto a restricted network, by whichever way."""
+
+import pytest
+
+from fleet.ledger.networks import changes
+from fleet.ledger.nodes import abilities
+from fleet.ledger.records import namespaces
+from fleet.model.errors import Forbidden, InvalidRequest
+from fleet.model.request import InstanceRequest, Reason
+from fleet.services.explaining.explain import capacity, explain, explain_again
+from fleet.services.operations import joining, moved_networks
+from fleet.services.operations.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.fork import fork, fork_request
+from fleet.services.operations.wait_queue import WaitQueue
+from tests.support import fleet_setup
+from tests.support.fleet_setup import NAMESPACE
+from tests.support.network_setup import PROD, THREE, define, host, offer, remove, report, stored
+from tests.support.placement_setup import context, create, created, node, overtaken, process, redirected
+from tests.support.reschedule_setup import running
+
+WAYS = {"name": PROD, "raw name": {"networks": ["lan"]}, "default": {}, "external": PROD | {"external": True}}
+VLAN = {"networks": ["trunk-20"]}
+
+
+@pytest.fixture
+def ctx(db):
+    ctx = context(db)
+    for name in ("shop", "system"):
+        namespaces.ensure(db, name)
+    host(ctx, "a", "lan", "trunk-20", closed_networks=("trunk-20",))
+    return ctx
+
+
+def destinations(ctx, made, reason):
+    return set(explain_again(ctx, made.uuid, reason).as_dict()["ranked"])
+
+
+def networks_sent(ctx, made, to):
+    (target,) = abilities.listing(ctx.database, [to])
+    offered = moved_networks.offer_of(ctx.database, to)
+    return list(moved_networks.endpoint_for(ctx.database, stored(ctx, made), target.endpoint, offered).networks)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_other_namespace_is_refused_in_create_dry_run_and_count(ctx, way):
+    define(ctx, namespaces=["shop"])
+
+    for question in (explain, capacity):
+        with pytest.raises(Forbidden):
+            question(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **WAYS[way]))
+    with pytest.raises(Forbidden, match="not open to namespace tenant"):
+        create(ctx, WAYS[way])
+    assert stored(ctx, created(ctx, WAYS[way], "shop")).request["networks"] == ["lan"]
+
+
+@pytest.mark.parametrize("way", ["raw name", "default"])
+def test_restriction_after_the_decision_refuses(db, ctx, way):
+    late = overtaken(ctx, lambda: define(process(db), namespaces=["shop"]))
+    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **WAYS[way]))] * 2
+
+    for alone in create_batch(late, creates):
+        with pytest.raises(Forbidden):
+            alone()
+    assert not fleet_setup.charged_to(db)
+
+
+def test_vlan_is_open_to_tenants_only_while_it_has_a_record(db, ctx):
+    created(ctx, VLAN, "system")
+    with pytest.raises(Forbidden):
+        create(ctx, VLAN)
+    define(process(db), on="trunk-20")
+    created(ctx, VLAN)
+    with pytest.raises(InvalidRequest, match="twice"):
+        create(ctx, networks=["prod", "trunk-20"])
+    changes.delete(db, "prod")
+    with pytest.raises(Forbidden):
+        create(ctx, VLAN)
+
+
+def test_plain_create_avoids_nodes_whose_default_is_restricted_even_while_it_is_down(ctx):
+    host(ctx, "b", "nat")
+    host(ctx, "c", "nat", absent_default=("lan",))
+    define(ctx, namespaces=["shop"])
+
+    assert {created(ctx).node for _ in range(4)} == {"b"}
+    assert redirected(ctx.database, ctx, created(ctx)) is None
+
+
+def test_fork_waiting_create_and_unbegun_create_meet_a_later_restriction(db, ctx):
+    source = running(ctx, {})
+    large = created(ctx, cpus=900)
+    waiting = created(ctx, cpus=900, wait_for_capacity_seconds=60)
+    remove(ctx, large)
+    unbegun = created(ctx)
+    host(ctx, "b", "nat")
+    fleet_setup.publish(db, "b", config=ctx.configuration(), cpus=1)
+    define(process(db), namespaces=["shop"])
+
+    WaitQueue(ctx).advance()
+
+    assert stored(ctx, waiting).state == "pending"
+    with pytest.raises(Forbidden):
+        fork(ctx, source.uuid, fork_request(stored(ctx, source)), force=True)
+    assert "not open" in joining.why_closed(ctx, stored(ctx, unbegun))
+
+
+def test_create_before_the_first_report_of_its_node_gets_no_closed_vlan(db):
+    ctx = context(db)
+    node(db, ctx, "a")
+    early = created(ctx, VLAN)
+    offer(process(db), "a", "lan", "trunk-20", closed_networks=("trunk-20",))
+
+    assert "not open" in joining.why_closed(ctx, stored(ctx, early))
+
+
+@pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE])
+@pytest.mark.parametrize("restricted", ["lan", "wan"], ids=["off it", "onto it"])
+def test_no_move_takes_a_guest_off_or_onto_a_restricted_network(db, ctx, reason, restricted):
+    guest = running(ctx, {})
+    host(ctx, "same", "lan", features=())
+    host(ctx, "other", "wan", "trunk-20")
+    host(ctx, "both", "wan", "lan")
+    assert destinations(ctx, guest, reason) == {"same", "other", "both"}
+    assert networks_sent(ctx, guest, "other")[0] == "wan"
+
+    define(ctx, on=restricted, namespaces=["shop"], **THREE)
+
+    assert destinations(ctx, guest, reason) == {"same"}
+    report(ctx, guest, networks=("lan",))
+    assert destinations(ctx, guest, reason) == {"same", "both"}
+    assert (networks_sent(ctx, guest, "other"), networks_sent(ctx, guest, "both")) == ([], ["lan"])
+    assert moved_networks.of_new_domain(db, stored(ctx, guest), "both") == ("lan",)

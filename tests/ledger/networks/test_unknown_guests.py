@@ -1,0 +1,45 @@
+"""A ledger that may lack guests hands out no address."""
+
+import pytest
+
+from fleet.ledger.checks import observed_domains
+from fleet.model.domain import Domain, DomainState
+from fleet.model.errors import Conflict
+from fleet.services.recovery import domain_audit
+from fleet.services.recovery.domain_comparison import differences
+from fleet.services.recovery.restore import discard_open_work
+from tests.support.network_setup import PROD, THREE, address_of, define, host
+from tests.support.placement_setup import context, create, created
+
+UNKNOWN = Domain(
+    uuid="8d1c7b1e-0000-4000-8000-000000000001",
+    name="found",
+    state=DomainState.RUNNING,
+    owned=True,
+    vcpus=1,
+    memory_mb=64,
+    disk_gb=1,
+    request={"networks": ["lan"], "interfaces": {"lan": {"automatic": {"addresses": ["192.0.2.10/24"]}}}},
+)
+
+
+@pytest.mark.parametrize("loss", ["restored backup", "empty ledger"])
+def test_no_address_is_given_until_each_node_of_the_network_has_answered_a_rebuild(db, loss):
+    ctx = context(db)
+    host(ctx, "a", "lan")
+    (node,) = observed_domains.nodes(db)
+    host(ctx, "elsewhere", "dmz")
+    if loss == "empty ledger":
+        observed_domains.report(db, node.node_id, {UNKNOWN.uuid: "no_charge"})
+    define(ctx, **THREE)
+    if loss == "restored backup":
+        discard_open_work(db, "admin")
+    silent = domain_audit.Audit([], {"a": "no answer"})
+    answered = domain_audit.Audit(differences(db, node, lambda: [UNKNOWN]), {"elsewhere": "no answer"})
+
+    for audit, dry_run in ((answered, True), (silent, False), (answered, False)):
+        with pytest.raises(Conflict, match="rebuild-ledger"):
+            create(ctx, PROD)
+        list(domain_audit.rebuild(ctx, audit, "admin", dry_run=dry_run))
+
+    assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
