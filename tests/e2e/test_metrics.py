@@ -39,6 +39,7 @@ def populated(served: Served) -> Served:
     with served.admin() as admin, served.namespace("tenant") as tenant:
         for body, status in (({**SMALL, "snapshot_every_seconds": 86_400}, 201), ({**SMALL, "cpus": 5000}, 507)):
             assert tenant.post("/instances", body).status_code == status
+        assert admin.put("/auth/namespaces/tenant/quota", {"limit_instances": 100}).status_code == 200
         answer = admin.post("/auth/namespaces/tenant/claims", ENOUGH)
         assert answer.status_code == 201, answer.text
     database = Database(served.database_url)

@@ -118,6 +118,7 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     moved = made(f"/instances/{fork['uuid']}/migrate", {"node": "n2"})
     made("/maintenance", {})
     made("/maintenance/cancel", {})
+    assert admin.put("/auth/namespaces/ci/quota", {"limit_instances": 100}).status_code == 200
     limits = {"limit_cpus": 8, "limit_memory_mb": 1024, "limit_disk_gb": 10}
     return {
         "instances": [web["uuid"], fork["uuid"], waiting["uuid"], through_sf["uuid"]],

@@ -1,4 +1,4 @@
-"""Claims as quotas: no expiry, the field `expired`, the warning, and a tenant's view of its limits."""
+"""Claims as limits: no expiry, the field `expired`, the warning, and a tenant's view of its limits."""
 
 from collections.abc import Iterator
 

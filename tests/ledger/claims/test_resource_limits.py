@@ -22,16 +22,16 @@ REQUEST = InstanceRequest(cpus=1, memory_mb=64, **ONE)
 OVER = "placement admitted over namespace capacity claim"
 
 
-def limited(db, enforcement="hard", **quotas):
+def limited(db, enforcement="hard", **limits):
     ctx = placement_setup.context(db, claim_enforcement=enforcement)
     for name in ("n1", "n2"):
         supply_setup.node(ctx, name, licence=10, gbit=10)
     claim = claim_setup.granted(db, NAMESPACE, 100, 10_000, 0).uuid
-    claim_grants.change(db, claim, {}, resources=quotas)
+    claim_grants.change(db, claim, {}, resources=limits)
     return ctx, claim
 
 
-def test_hard_quota_refuses_and_other_names_are_unlimited(db):
+def test_hard_limit_refuses_and_other_names_are_unlimited(db):
     ctx, claim = limited(db, licence=2)
     first = created(ctx, ONE)
     assert capacity(ctx, NAMESPACE, REQUEST).summary()["binds"] == "claim licence"
@@ -66,7 +66,7 @@ def test_use_counts_equal_and_unequal_holdings(db, others):
     assert claim_views.get(db, NAMESPACE, claim).used_resources == {"licence": 7}
 
 
-def test_quota_reserves_nothing(db):
+def test_limit_reserves_nothing(db):
     ctx, _ = limited(db, licence=1000)
     (other,) = claim_setup.new_namespaces(db, 1)
 
@@ -74,7 +74,7 @@ def test_quota_reserves_nothing(db):
         created(ctx, {"custom_resources": {"licence": 10}}, other)
 
 
-def test_advisory_quota_warns_about_those_of_a_batch_that_exceed_it(db):
+def test_advisory_limit_warns_about_those_of_a_batch_that_exceed_it(db):
     ctx, _ = limited(db, "advisory", licence=2)
 
     made = create_batch(ctx, [WaitingCreate(NAMESPACE, REQUEST)] * 3)
