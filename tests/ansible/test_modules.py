@@ -115,6 +115,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         "placement_rules": [rule],
         "restart": False,  # as YAML reads `no`
         "shutdown_seconds": 120,
+        "disk_iops": 500,
         "protected": True,
     }
     read_only = {"api_key_file": str(controller.home / "reader.key")}

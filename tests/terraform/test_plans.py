@@ -287,3 +287,13 @@ def test_shutdown_timeout_changes_in_place(before, after, sent) -> None:
     assert request_body(prior).get("shutdown_seconds") == before  # compat(0.3.0): its API refuses the field
     assert plan.state["id"] == prior["id"]
     assert update_body(prior, plan.state) == {"shutdown_seconds": sent}
+
+
+@pytest.mark.parametrize(("wanted", "sent"), [(None, {}), (0, {"disk_iops": 0}), (50, {"disk_iops": 50})])
+def test_limit_from_a_ceiling_stays_unless_it_is_configured(wanted, sent) -> None:
+    prior = stored() | {"disk_iops": 100}
+
+    plan = INSTANCE.plan_update(prior, config(disk_iops=wanted))
+
+    assert "disk_iops" not in request_body(INSTANCE.plan_create(config()).state)
+    assert update_body(prior, plan.state) == sent
