@@ -24,6 +24,8 @@
     grep -qs -e DATABASE_URL -e REDIS_URL -e AUTH_SECRET -e METRICS_TOKEN /etc/sf/config && echo secret-in-config
     test -e /usr/share/nodejs/xterm/lib/xterm.js && echo xterm
     test -e /etc/systemd/system/keepalived-fleet.service && echo keepalived
+    test -e /etc/systemd/system/sf-vlans.service && echo vlans
+    grep -qs "^NODE_NETWORKS='default=user[,']" /etc/sf/config && echo user-network
     python3 -c 'import ensurepip, venv' && echo venv
   register: sf_found
   changed_when: false

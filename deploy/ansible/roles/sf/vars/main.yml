@@ -119,6 +119,7 @@ sf_keys:
   - {key: CEPH_USER, kind: text, group: hypervisors}
   - {key: CEPH_KEY_FILE, kind: path, group: hypervisors}
   - {key: NODE_NETWORKS, kind: text}
+  - {key: NODE_CLOSED_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
   - {key: NODE_IDLE_CPU_PERCENT, kind: number, minimum: 0.001, maximum: 100}
   - {key: NODE_FREEZE_SECONDS, kind: whole, minimum: 1, maximum: 300}

@@ -40,10 +40,12 @@ sf_reconciler_database_url: ""
 sf_node_name: "{{ inventory_hostname }}"
 sf_node_is_hypervisor: "{{ inventory_hostname in groups.get('hypervisors', []) }}"
 sf_node_migration_uri: "{{ 'qemu+tls://%s/system' % sf_address | sf_url_host if sf_has_libvirt else '' }}"
-# Without a configured bridge, guests get QEMU's own NAT.
+# Tagged VLANs, see docs/operator/hypervisors.md: {trunk: {port: eno2, ids: [20, 30-39]}}. They follow sf_node_networks.
+sf_vlans: {}
+# Without a configured bridge, guests get libvirt's NAT.
 sf_node_networks: >-
   {% if sf_has_libvirt %}{% for name in (sf_bridges if sf_bridges | default(none) is mapping else []) -%}
-  {{ name }}=bridge:{{ name }}{{ '' if loop.last else ',' }}{% else %}default=user{% endfor -%}
+  {{ name }}=bridge:{{ name }}{{ '' if loop.last else ',' }}{% else %}default={{ sf_nat_network }}{% endfor -%}
   {% else %}{{ '' }}{% endif %}
 sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_tokens | bool and sf_node_daemons else '' }}"
 sf_instances_path: /var/lib/sf/instances

@@ -24,6 +24,17 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
+# nftables.service flushes all rules, including the guests' filters. libvirtd writes them again when it reloads.
+# Before= makes that reload wait for the end of a restart. The file is ready if nftables is installed later.
+refill=/etc/systemd/system/nftables.service.d/10-fleet.conf
+if [ ! -s $refill ]; then
+    {
+        printf '[Unit]\nBefore=libvirtd.service\n[Service]\n'
+        printf '%s=-systemctl --no-block try-reload-or-restart libvirtd.service\n' ExecStartPost ExecReload ExecStopPost
+    } | install -Dv -m 0644 /dev/stdin $refill
+    systemctl daemon-reload
+fi
+
 # Native disk I/O takes 2,048 of the default 65,536 for each guest. A container cannot change the limit.
 aio_max=1048576
 sysctl=/etc/sysctl.d/10-fleet.conf

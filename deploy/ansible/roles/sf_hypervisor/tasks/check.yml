@@ -18,3 +18,12 @@
     quiet: true
   vars:
     sf_hypervisor_interface: '[A-Za-z0-9][A-Za-z0-9_.-]{0,14}\Z'
+
+- name: Check the values for VLANs
+  ansible.builtin.assert:
+    that: sf_hypervisor_faults == []
+    fail_msg: "{{ inventory_hostname }}: sf_vlans: {{ sf_hypervisor_faults | join('. ') }}"
+    quiet: true
+  vars:
+    sf_hypervisor_faults: >-
+      {{ sf_vlans | sf_vlan_faults(sf_bridges, sf_node_networks, sf_fleet_wheel | default('') | sf_wheel_format) }}

@@ -54,5 +54,9 @@
   loop_control:
     loop_var: sf_hypervisor_bridge
 
+- name: Give each VLAN a bridge
+  ansible.builtin.include_tasks: vlans.yml
+  when: sf_hypervisor_has_vlans
+
 - name: Merge identical pages of guests, or stop doing so
   ansible.builtin.import_tasks: ksm.yml

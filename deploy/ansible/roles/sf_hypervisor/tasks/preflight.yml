@@ -7,6 +7,24 @@
   check_mode: false
   changed_when: false
 
+- name: Check that the VLANs suit the host
+  ansible.builtin.command:
+    argv: [python3, -I, "-", check]
+    stdin: "{{ lookup('ansible.builtin.file', 'sf-vlans') }}"
+  environment:
+    VLANS: "{{ sf_vlan_list | to_json }}"
+  when: sf_hypervisor_has_vlans
+  check_mode: false
+  changed_when: false
+
+- name: Warn of a network that only an earlier default has chosen
+  ansible.builtin.debug:
+    msg: >-
+      WARNING: {{ inventory_hostname }} keeps the network default=user, on which guests reach the host's loopback
+      services. New hosts get default=libvirt:default. Set sf_node_networks to one of them;
+      see docs/operator/upgrade.md.
+  when: sf_node_networks == 'default=user' and 'sf_node_networks' not in hostvars[inventory_hostname]
+
 - name: Check that ksmtuned does not control KSM too
   ansible.builtin.command:
     argv:

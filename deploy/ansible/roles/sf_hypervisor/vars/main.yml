@@ -1,8 +1,10 @@
 ---
-sf_hypervisor_packages: "{{ sf_hypervisor_base + (['dnsmasq-base', 'iptables'] if sf_hypervisor_nat else []) }}"
+sf_hypervisor_packages: "{{ sf_hypervisor_base + (['dnsmasq-base'] if sf_hypervisor_nat else []) }}"
 sf_hypervisor_base:
   - dbus
   - iproute2
+  # For NAT, and for the ebtables of the guests' filter.
+  - iptables
   - libvirt-clients
   - libvirt-daemon-driver-qemu
   - libvirt-daemon-system
@@ -17,6 +19,8 @@ sf_hypervisor_base:
   - systemd-container
 
 sf_hypervisor_nat: "{{ sf_node_networks is search('=libvirt:default *(,|$)') }}"
+# Also while those of an earlier run may have to be removed.
+sf_hypervisor_has_vlans: "{{ sf_vlan_list != [] or 'vlans' in sf_found.stdout_lines | default([]) }}"
 
 sf_hypervisor_settings:
   /etc/libvirt/libvirtd.conf:
