@@ -17,10 +17,12 @@ import { instanceView } from "./views/instance.js";
 import { instancesView } from "./views/instances.js";
 import { maintenanceView } from "./views/maintenance.js";
 import { namespaceView, namespacesView } from "./views/namespaces.js";
+import { networkView, networksView } from "./views/networks.js";
 import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
+import { quotasView } from "./views/quotas.js";
 import { rulesView } from "./views/rules.js";
 import { settingsView } from "./views/settings.js";
 import { snapshotView, snapshotsView } from "./views/snapshots.js";
@@ -34,6 +36,7 @@ const GROUPS = {
     { path: "create", title: "Create instance", needs: "POST /instances", view: createView, under: "instances" },
     { path: "snapshots", title: "Snapshots", needs: "GET /snapshots", view: snapshotsView, item: snapshotView },
     { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
+    { path: "networks", title: "Networks", needs: "GET /networks", view: networksView, item: networkView },
   ],
   Hosts: [
     { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
@@ -59,6 +62,7 @@ const GROUPS = {
       view: namespacesView,
       item: namespaceView,
     },
+    { path: "quotas", title: "Quotas", tenantTitle: "Quota", needs: "GET /quotas", view: quotasView },
     { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
     { path: "settings", title: "Settings", needs: "GET /admin/config", view: settingsView },
   ],

@@ -1,8 +1,10 @@
 // The dialog that changes an instance in place.
 
 import { request, session } from "../lib/api.js";
+import { changedKeys, differs, unlessEmpty } from "../lib/changes.js";
 import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
+import { ifWarned } from "../ui/dialog.js";
 import { warningsOf } from "../ui/widgets.js";
 import { changedRates, rateFields } from "./rates.js";
 import { hasOwnDisk, scheduleFields } from "./schedule.js";
@@ -21,15 +23,6 @@ const LABELS = {
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
 };
-
-const differs = (first, second) => JSON.stringify(first) !== JSON.stringify(second);
-const unlessEmpty = (value) => (Object.keys(value ?? {}).length ? value : undefined);
-
-/** The keys that differ, with null for a removed one. */
-function changedKeys(before = {}, after = {}) {
-  const keys = Object.keys({ ...before, ...after }).filter((key) => differs(before[key], after[key]));
-  return unlessEmpty(Object.fromEntries(keys.map((key) => [key, Object.hasOwn(after, key) ? after[key] : null])));
-}
 
 /** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
 function changes(before, after) {
@@ -109,7 +102,7 @@ export function update(instance) {
     },
     async run(body) {
       const answer = await send(body);
-      return answer.warnings.length > 0 && el("div.stack", el("p", "The instance was updated."), warningsOf(answer));
+      return ifWarned("The instance was updated.", answer);
     },
   };
 }

@@ -1,4 +1,6 @@
-// The form field for `fixed_addresses`: one network per line, in the syntax of `--network`.
+// Addresses as text. The form field for `fixed_addresses` has one network per line, in the syntax of `--network`.
+
+import { amount } from "./format.js";
 
 const LISTS = { address: "addresses", gateway: "gateways", dns: "dns", search: "search" };
 export const LIST_KEYS = Object.keys(LISTS);
@@ -46,3 +48,6 @@ export function withFixedNetworks(body) {
   const others = Object.keys(body.fixed_addresses).filter((network) => !named.includes(network));
   return { ...body, networks: [...named, ...others] };
 }
+
+/** An IPv6 range can have more addresses than a number holds exactly. */
+export const addressCount = (count) => (count > 1e9 ? "over a billion" : amount(count));

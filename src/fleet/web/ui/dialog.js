@@ -54,8 +54,14 @@ export function openAction({ title, intro, run, mustShowResult, ...options }) {
   return dialog;
 }
 
-/** Go to a new instance, and show the warnings of its create there. */
-export function goToCreated(answer) {
+/** A result for `run`: the dialog stays open only to show warnings. */
+export const ifWarned = (outcome, answer) =>
+  answer.warnings.length > 0 && el("div.stack", el("p", outcome), warningsOf(answer));
+
+export const goToCreated = (instance) => goWithWarnings(instance, `instances/${instance.uuid}`);
+
+/** Go to the view of something new, and show the warnings of its create there. */
+export function goWithWarnings(answer, path, query) {
   const warn = () => {
     const title = "Created with warnings";
     const dialog = el("dialog", { "aria-label": title }, el("h2", title), el("div.stack", warningsOf(answer)));
@@ -64,7 +70,7 @@ export function goToCreated(answer) {
     show(dialog);
   };
   if (answer.warnings?.length) addEventListener("hashchange", warn, { once: true }); // A new view closes all dialogs.
-  go(`instances/${answer.uuid}`);
+  go(path, query);
 }
 
 function show(dialog) {

@@ -42,6 +42,7 @@ export class Field {
   write(value) {
     if (this.isFlag) this.input.checked = value;
     else this.input.value = value === undefined ? "" : this.type.show(value);
+    this.input.dispatchEvent(new Event("written"));
   }
 
   setError(message) {

@@ -1,26 +1,11 @@
 // The capacity that namespaces have reserved, and how much of it they use.
 
+import { claimButtons, createClaimButton, mayChangeClaims } from "../actions/claim.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { RESOURCES, resourceStyle } from "../lib/format.js";
 import { pagedList } from "../ui/list.js";
-import { badge, copyable, namespaceLink, pageHeader, table, usage, when } from "../ui/widgets.js";
-
-const used = (name) => (row) => usage("", name, row[`used_${name}`], row[`limit_${name}`]);
-
-export const quotasOf = ({ limit_resources: limits, used_resources: held }) =>
-  Object.entries(limits).map(([name, limit]) => ({ ...resourceStyle(name), used: held[name], limit }));
-
-function quotaBars(row) {
-  const bars = quotasOf(row).map(({ label, unit, used, limit }) => usage(label, unit, used, limit));
-  return bars.length > 0 && el("div.stack", bars);
-}
-
-/** For claims and for namespaces, whose figures have the same names. */
-export const useColumns = (rows) => ({
-  ...Object.fromEntries(Object.entries(RESOURCES).map(([name, label]) => [label, used(name)])),
-  Quotas: rows.some((row) => quotasOf(row).length > 0) && quotaBars,
-});
+import { useColumns } from "../ui/use.js";
+import { badge, copyable, namespaceLink, pageHeader, table, when } from "../ui/widgets.js";
 
 const owner = ({ namespace, namespace_deleted_at: deleted, uuid }) => [
   deleted ? namespace : namespaceLink(namespace),
@@ -38,10 +23,11 @@ export const claimTable = (claims, { withNamespace = true } = {}) =>
     ],
     ...useColumns(claims),
     Expires: (claim) => when(claim.expires_at) ?? "never",
+    Action: mayChangeClaims() && claimButtons,
   });
 
 export const claimsView = () => [
-  pageHeader("Claims"),
+  pageHeader("Claims", null, createClaimButton()),
   pagedList({
     seconds: 5,
     load: (cursor) => get("/admin/claims", { limit: 25, cursor }),

@@ -1,5 +1,6 @@
 // The form for a new instance. It has every option of `fleet instance create`.
 
+import { GROUP_FIELDS, createGroup, isGroup, previewGroup } from "../actions/group.js";
 import { hardwareFields } from "../actions/hardware.js";
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { rateFields } from "../actions/rates.js";
@@ -26,6 +27,7 @@ import {
 } from "../lib/types.js";
 import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
+import { offerNetworks } from "../ui/network-choice.js";
 import { pageHeader } from "../ui/widgets.js";
 
 const RULES_EXAMPLE = '[{"resource": "metal_server", "operator": "has", "tags": {"rack": "a"}}]';
@@ -62,6 +64,7 @@ const fieldGroups = (admin, linked) => ({
     },
     { name: "tags", label: "Tags", type: PAIRS, hint: "One key or key=value per line." },
   ],
+  "Several at once": GROUP_FIELDS,
   "Data disks": [
     {
       name: "data_disks",
@@ -77,7 +80,7 @@ const fieldGroups = (admin, linked) => ({
     {
       name: "networks",
       label: "Networks",
-      type: NAMES,
+      type: { ...NAMES, wide: true },
       placeholder: "the node's first",
       hint: "Separate names with commas.",
     },
@@ -154,14 +157,20 @@ export function createView() {
   const form = new Form({
     fields: Object.values(groups).flat(),
     confirm: "Create",
-    preview: (body) => previewPlacement(withFixedNetworks(body), form),
+    preview(typed) {
+      const body = withFixedNetworks(typed);
+      return isGroup(body) ? previewGroup(body) : previewPlacement(body, form);
+    },
     refused: remedies,
-    async run(body) {
-      const answer = await send("/instances", withFixedNetworks(body));
+    async run(typed) {
+      const body = withFixedNetworks(typed);
+      if (isGroup(body)) return createGroup(send, body, form);
+      const answer = await send("/instances", body);
       if (form.element.isConnected) goToCreated(answer);
     },
   });
   followSource(form);
+  offerNetworks(form.field("networks"));
   const cards = Object.entries(groups).map(([title, specs], index) => {
     const fields = specs.filter(Boolean).map(({ name }) => form.field(name).element);
     return el("details.card", { open: index === 0 }, el("summary", title), el("div.fields", fields));

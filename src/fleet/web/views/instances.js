@@ -31,10 +31,10 @@ function nameCell({ uuid, name, error, ...rest }, brief) {
   return [instanceLink(uuid, name), el("small", brief ? size(rest) : copyable(uuid)), error && el("small.bad", error)];
 }
 
-/** What the guest reports, or else the addresses that it was given. */
-function addressesOf({ addresses, fixed_addresses: fixed }) {
-  if (addresses.length) return addresses;
-  return Object.values(fixed).flatMap((network) => network.addresses.map((address) => address.split("/")[0]));
+/** Those that fleet gave it come first. compat(0.3.0): its API has no `interfaces`. */
+function addressesOf({ addresses: reported, fixed_addresses: fixed, interfaces = Object.values(fixed) }) {
+  const given = interfaces.flatMap(({ addresses }) => addresses.map((address) => address.split("/")[0]));
+  return [...new Set([...given, ...reported])];
 }
 
 function addressCell(instance) {

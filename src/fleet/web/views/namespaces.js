@@ -1,5 +1,6 @@
-// The namespaces, and one namespace with its use, keys, claims and events. A tenant has only its own.
+// The namespaces, and one namespace with its use, quota, keys, claims and events. A tenant has only its own.
 
+import { createClaimButton } from "../actions/claim.js";
 import {
   accessOf,
   createKeyButton,
@@ -12,20 +13,20 @@ import {
 } from "../actions/namespace.js";
 import { get, may, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { RESOURCES, amount } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { eventList } from "../ui/events.js";
 import { pagedList } from "../ui/list.js";
-import { badge, countTile, link, meter, namespaceLink, pageHeader, section, table, tile, when } from "../ui/widgets.js";
+import { claimExpiry, useColumns, useTiles } from "../ui/use.js";
+import { badge, link, namespaceLink, pageHeader, section, table, when } from "../ui/widgets.js";
 import { ceilingsSection } from "./ceilings.js";
-import { claimTable, quotasOf, useColumns } from "./claims.js";
+import { claimTable } from "./claims.js";
+import { findQuota, quotaSection } from "./quotas.js";
 
 const adminBadge = ({ name }) => isAdminNamespace(name) && badge("admin");
-const claimExpiry = ({ claim_expires_at: expiry }) => (expiry ? ["expires ", when(expiry)] : "never expires");
 
 const columns = (namespaces) => ({
   Name: (namespace) => el("div.row", namespaceLink(namespace.name), adminBadge(namespace)),
-  ...useColumns(namespaces),
+  ...useColumns(namespaces, { saysNoLimit: false }),
   Claim: (namespace) =>
     namespace.claim_enforcement && [namespace.claim_enforcement, el("small", claimExpiry(namespace))],
   Created: (namespace) => when(namespace.created_at),
@@ -42,19 +43,6 @@ const allNamespaces = () => [
 ];
 
 export const namespacesView = () => (session.admin ? allNamespaces() : namespaceView(session.namespace));
-
-/** What a namespace uses, and the limits of its claim. */
-export function useTiles(namespace) {
-  const resources = Object.entries(RESOURCES).map(([name, label]) => {
-    const used = namespace[`used_${name}`];
-    const limit = namespace[`limit_${name}`];
-    const note = limit === null ? "no limit" : `of ${amount(limit, name)}`;
-    return tile(`${label} in use`, amount(used, name), note, limit > 0 && meter(used, limit));
-  });
-  const quotas = quotasOf(namespace).map(countTile);
-  const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, claimExpiry(namespace));
-  return el("div.tiles", resources, quotas, claim);
-}
 
 const keyTable = (keys) =>
   table(keys, (key) => key.name, {
@@ -78,20 +66,22 @@ export function namespaceView(name) {
   const path = `/auth/namespaces/${name}`;
   const owned = (title) => link(title, title.toLowerCase(), { namespace: session.admin && name });
   async function content() {
-    const namespace = await get(path);
+    const [namespace, quota] = await Promise.all([get(path), findQuota(name)]);
     return [
       pageHeader(namespace.name, adminBadge(namespace), deleteNamespaceButton(name)),
-      section("Use", useTiles(namespace), el("div.row", owned("Instances"), owned("Snapshots"))),
+      section("Use", useTiles(namespace, quota), el("div.row", owned("Instances"), owned("Snapshots"))),
       may("GET /auth/namespaces/{namespace}/keys") &&
         listSection("Keys", `${path}/keys`, {
           draw: keyTable,
           none: "It has no key, so nobody can sign in to it.",
           aside: createKeyButton(name),
         }),
+      quotaSection(name, quota),
       may("GET /auth/namespaces/{namespace}/claims") &&
         listSection("Claims", `${path}/claims`, {
           draw: (claims) => claimTable(claims, { withNamespace: false }),
-          none: ["It has reserved no capacity. See ", el("code", "fleet claim create --help"), "."],
+          none: "It has reserved no capacity.",
+          aside: !namespace.claim_enforcement && createClaimButton(name),
         }),
       await ceilingsSection(name),
       section("Events", eventList(path)),

@@ -10,10 +10,11 @@ import { loadReader } from "../ui/chart.js";
 import { decisionList } from "../ui/decision.js";
 import { statusSection } from "../ui/status.js";
 import { taskTable } from "../ui/task.js";
+import { useTiles } from "../ui/use.js";
 import { countTile, empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
-import { useTiles } from "./namespaces.js";
 import { nodeGrid } from "./nodes.js";
+import { findQuota } from "./quotas.js";
 
 const ROWS = 8;
 const RESOURCES_SHOWN = 10;
@@ -66,7 +67,10 @@ async function fleetSummary(withLoad) {
   ];
 }
 
-const ownUse = async () => section("Use", useTiles((await get("/auth/namespaces")).items[0]));
+async function ownUse() {
+  const [namespace] = (await get("/auth/namespaces")).items;
+  return section("Use", useTiles(namespace, await findQuota(namespace.name)));
+}
 
 function latest(name, draw) {
   const content = live(async () => {

@@ -1,0 +1,90 @@
+// Creates, changes and deletes cluster networks.
+
+import { idempotentPost, may, request } from "../lib/api.js";
+import { changedKeys } from "../lib/changes.js";
+import { el } from "../lib/dom.js";
+import { go } from "../lib/route.js";
+import { FLAG, LONG_TEXT, NAMES } from "../lib/types.js";
+import { goWithWarnings, ifWarned, openAction } from "../ui/dialog.js";
+import { button, notice } from "../ui/widgets.js";
+
+/** What the API gets for an empty field. */
+const UNSET = { subnet: null, gateway: null, dns: [], range: null, namespaces: [], filter: false };
+
+const settingsOf = (values) =>
+  Object.fromEntries(Object.entries(UNSET).map(([name, unset]) => [name, values[name] ?? unset]));
+
+const settingFields = (network) =>
+  [
+    { name: "namespaces", label: "Namespaces", type: NAMES, placeholder: "all", hint: "Separate names with commas." },
+    { name: "subnet", label: "Subnet", hint: "Such as 192.0.2.0/24, or IPv6." },
+    { name: "gateway", label: "Gateway" },
+    { name: "dns", label: "DNS servers", type: NAMES },
+    {
+      name: "range",
+      label: "Range",
+      type: LONG_TEXT,
+      hint: "Such as 192.0.2.50-192.0.2.250. Keep it away from DHCP pools and other machines.",
+    },
+    { name: "filter", label: "Filter", type: FLAG, hint: "With a range: guests send only from their own addresses." },
+  ].map((field) => ({ ...field, value: network[field.name] ?? undefined }));
+
+const consequences = ({ namespaces, range, filter }) => [
+  el("p", namespaces?.length ? `Only ${namespaces.join(", ")} can join it.` : "Every namespace can join it."),
+  el("p", range ? "A guest that joins gets an address of the range." : "fleet gives out no addresses."),
+  !(range && filter) && notice("warn", "A guest that joins is not filtered: it can take any address, and answer DHCP."),
+];
+
+function createNetwork() {
+  const send = idempotentPost();
+  return {
+    title: "Create a network",
+    confirm: "Create",
+    fields: [
+      { name: "name", label: "Name", required: true },
+      { name: "node_network", label: "Node network", required: true, hint: "Such as lan or trunk-20." },
+      ...settingFields({ filter: true }),
+    ],
+    preview: consequences,
+    async run(body, { signal }) {
+      const network = await send("/networks", { ...body, ...settingsOf(body) });
+      if (!signal.aborted) goWithWarnings(network, `networks/${network.name}`);
+    },
+  };
+}
+
+const editNetwork = (network) => ({
+  title: `Change the network ${network.name}`,
+  intro: "Guests that have joined keep their addresses and settings.",
+  confirm: "Save",
+  fields: settingFields(network),
+  preview: consequences,
+  async run(body) {
+    const changes = changedKeys(settingsOf(network), settingsOf(body));
+    if (!changes) return null;
+    return ifWarned("The network was changed.", await request("PATCH", `/networks/${network.name}`, changes));
+  },
+});
+
+const deleteNetwork = ({ name, node_network: nodeNetwork, namespaces }) => ({
+  title: `Delete the network ${name}`,
+  confirm: "Delete",
+  danger: true,
+  preview: () => [
+    namespaces.length > 0 &&
+      notice("warn", `Every namespace can then join ${nodeNetwork}, unless it is a VLAN of sf_vlans.`),
+    el("p", `None of its addresses may be in use. The nodes keep their network ${nodeNetwork}.`),
+  ],
+  async run(_, { signal }) {
+    await request("DELETE", `/networks/${name}`);
+    if (!signal.aborted) go("networks");
+  },
+});
+
+export const createNetworkButton = () =>
+  may("POST /networks") && button("Create network", () => openAction(createNetwork()), "primary");
+
+export const networkButtons = (network) => [
+  may("PATCH /networks/{name}") && button("Change", () => openAction(editNetwork(network))),
+  may("DELETE /networks/{name}") && button("Delete", () => openAction(deleteNetwork(network)), "danger"),
+];
