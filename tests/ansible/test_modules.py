@@ -502,3 +502,30 @@ def test_failed_task_does_not_quote_a_literal_key(controller, plane, dead_url):
     assert "ignored=8" in played.stdout
     assert f"Origin: {controller.home}/literal.yml:7:7" in output
     assert "login failed" in ad_hoc.stdout
+
+
+def test_network_and_an_instance_that_names_it(controller):
+    network = partial(task, "network", name="prod")
+    settings = {"subnet": "2001:DB8::/64", "gateway": "2001:db8:0::1", "range": "2001:db8::0010-2001:db8::20"}
+    member = partial(task, "instance", name="member", networks=["prod"], **SMALL)
+
+    played = controller.play(
+        {
+            "failed: incomplete": network(),
+            "changed: check": network(check=True, node_network="trunk-20"),
+            "changed: create": network(node_network="trunk-20", **settings),
+            "ok: again": network(node_network="trunk-20", dns=[], **settings),
+            "changed: instance": member(),
+            "ok: instance again": member(replace=True),
+            "changed: clear": network(gateway="", filter=False),
+            "failed: other node network": network(node_network="trunk-21"),
+            "failed: in use": network(state="absent"),
+            "changed: no instance": member(state="absent"),
+            "changed: delete": network(state="absent"),
+            "ok: delete again": network(state="absent"),
+        }
+    )
+
+    assert_outcomes(played)
+    cleared = played["changed: clear"]["network"]
+    assert (cleared["gateway"], cleared["filter"], cleared["addresses_used"]) == (None, False, 1)

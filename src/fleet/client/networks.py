@@ -1,12 +1,12 @@
 """`client.networks`."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Any, TypedDict, Unpack
 
 from fleet.client.errors import NotFound
-from fleet.client.records import Network, NetworkInterface
+from fleet.client.records import Instance, Network, NetworkInterface
 from fleet.client.routes import segment
 from fleet.client.session import Session
 
@@ -58,6 +58,19 @@ class Networks:
             return {network.name: network.node_network for network in self.list()}
         except NotFound:  # compat(0.3.0): its API has no networks
             return {}
+
+    def as_shown_by(self, instance: Instance, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the `networks` and `fixed_addresses` of a request with the names that the instance would show."""
+        names = self.node_networks()
+        shown: dict[str, Any] = {}
+        if "networks" in fields:
+            # A guest that named no network shows its node's first one, if that is a cluster network.
+            may_be_default = len(instance.networks) == 1 and instance.networks[0] in names.values()
+            default = instance.networks if may_be_default else []
+            shown["networks"] = [names.get(name, name) for name in fields["networks"]] or default
+        if "fixed_addresses" in fields:
+            shown["fixed_addresses"] = {names.get(name, name): one for name, one in fields["fixed_addresses"].items()}
+        return shown
 
     def list(self) -> list[Network]:
         return [Network.of(document) for document in self._session.iterate("/networks")]

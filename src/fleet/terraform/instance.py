@@ -28,7 +28,7 @@ from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
 from fleet.names import SYSTEM
 from fleet.terraform import data_disks, instance_arguments, protection
-from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output
+from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output, without_nulls
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
 from fleet.terraform.problems import Problem, exists_already, program, report, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
@@ -126,7 +126,18 @@ class InstanceResource(FleetResource):
         if argument.name == "data_disks" and _are_known(prior["data_disks"], config["data_disks"]):
             present = data_disks.disks_of(prior["data_disks"])
             return data_disks.wanted_disks(config["data_disks"], present) != present
-        return super().is_changed(argument, prior, config)
+        is_changed = super().is_changed(argument, prior, config)
+        if is_changed and argument.name in {"networks", "fixed_addresses"}:
+            return not self._has_already(argument, prior, argument.wanted(config))
+        return is_changed
+
+    def _has_already(self, argument: Argument, prior: State, wanted: Any) -> bool:
+        """A network has two names, and the state may have the other one, as after an import."""
+        instance = self._find(prior) if self.connection.is_open and is_known(wanted) else None
+        if instance is None:
+            return False
+        shown = self.connection.client.networks.as_shown_by(instance, {argument.name: without_nulls(wanted)})
+        return argument.is_same(_state_of(instance)[argument.name], shown[argument.name])
 
     @reporting
     def create(self, ctx: CreateContext, planned: State) -> State:

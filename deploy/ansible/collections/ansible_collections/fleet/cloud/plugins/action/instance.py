@@ -113,6 +113,9 @@ def _create(run: ModuleRun) -> Instance | None:
 def _change(run: ModuleRun, instance: Instance) -> Instance:
     """Refuse what can be foreseen before anything changes."""
     run.result["instance"] = instance.raw
+    network_options = run.given("networks", "fixed_addresses")
+    if network_options:
+        run.options = {**run.options, **run.client.networks.as_shown_by(instance, network_options)}
     before, after = instance_options.fixed_differences(run, instance)
     if after and run.options["replace"]:
         successor = instance_replacement.replace(run, instance)

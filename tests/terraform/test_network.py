@@ -1,0 +1,69 @@
+"""`fleet_network` and its instances under the real OpenTofu, against a cluster with a simulated node."""
+
+import pytest
+
+from fleet.client import Client
+from fleet.trial.control_plane import LocalControlPlane
+from tests.provision import OPENTOFU, required
+from tests.servers import free_port
+from tests.terraform.workspace import Workspace, standing_provider
+
+pytestmark = pytest.mark.system
+
+NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
+CONFIGURATION = """
+resource "fleet_network" "prod" {
+  name         = "prod"
+  node_network = "trunk-20"
+  subnet       = "2001:DB8:0::/64"
+  gateway      = "2001:DB8::1"
+  range        = "2001:db8::0010-2001:db8::20"
+}
+
+resource "fleet_instance" "web" {
+  name      = "web"
+  cpus      = 1
+  memory_mb = 64
+  networks  = [fleet_network.prod.name]
+}
+
+resource "fleet_instance" "db" {
+  name            = "db"
+  cpus            = 1
+  memory_mb       = 64
+  networks        = [fleet_network.prod.name]
+  fixed_addresses = { prod = { addresses = ["2001:db8::5/64"] } }
+}
+"""
+
+
+@pytest.fixture
+def access(tmp_path, redis_url):
+    required(OPENTOFU)
+    with LocalControlPlane(port=free_port(), state=tmp_path / "var", simulated=[NODE], redis_url=redis_url) as plane:
+        yield {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
+
+
+def test_other_spellings_and_the_name_of_the_node_network_are_no_drift(access, tmp_path):
+    with standing_provider(access) as variable, Client.from_env(environ=access) as client:
+        tofu = Workspace(tmp_path, variable)
+        tofu.write(CONFIGURATION)
+        tofu.apply()
+        assert tofu.stored("web")["attributes"]["addresses"][0] == "2001:db8::10"
+        tofu.assert_no_change()
+        tofu.succeed("plan", "-refresh-only", "-detailed-exitcode")
+
+        client.networks.update("prod", filter=False)
+        tofu.edit('gateway      = "2001:DB8::1"', 'namespaces = ["system"]')
+        assert tofu.apply() == {"fleet_network.prod": "update"}
+        network = client.networks.get("prod")
+        assert (network.gateway, network.namespaces, network.filter) == (None, ["system"], True)
+
+        tofu.succeed("state", "rm", "fleet_network.prod", "fleet_instance.db")
+        assert "import 'ADDRESS' prod" in tofu.fail("apply", "-auto-approve").words
+        tofu.succeed("import", "fleet_network.prod", "prod")
+        tofu.succeed("import", "fleet_instance.db", "db")
+        tofu.assert_no_change()
+
+        tofu.succeed("destroy", "-auto-approve")
+        assert client.networks.list() == []
