@@ -51,17 +51,17 @@ def test_quota_is_set_changed_shown_to_its_tenant_and_removed(served, admin, pag
     admin.post("/instances", {"namespace": tenant, "cpus": 2, "memory_mb": 64, "external": True}).raise_for_status()
     page.visit("quotas")
     page.activate("Set quota")
-    submit(page, "Save", {"Namespace": tenant, "vCPUs": "40", "Memory": "8G", "Other": "gpus=0\npool/bulk=1T"})
+    submit(page, "Save", {"Namespace": tenant, "vCPUs": "40", "Memory": "8G", "Other": "gpus=0\ndedicated-cpus=4"})
     page.sees("2 of 40")
 
     page.activate("Change")
     admin.call("PATCH", path, {"limit_instances": 5}).raise_for_status()  # while the dialog is open
-    submit(page, "Save", {"vCPUs": "1", "Memory": "", "Other": "pool/bulk=1024"})
+    submit(page, "Save", {"vCPUs": "1", "Memory": "", "Other": "dedicated-cpus=4"})
     page.sees("The quota was saved.")
     assert page.texts("dialog .notice.warn")
     quota = admin.get(path).json()
     limits = [quota[f"limit_{name}"] for name in ("cpus", "memory_mb", "instances", "resources")]
-    assert limits == [1, None, 5, {"pool/bulk": 1024}]
+    assert limits == [1, None, 5, {"dedicated-cpus": 4}]
 
     switch_to(page, admin, tenant)
     page.sees("2 of 1")
@@ -143,11 +143,13 @@ def test_tenant_creates_a_group_on_its_network(admin, page, tenant):
     page.activate("Access and network")
     page.toggle("prod")
     page.sees("2 of the 3")
-    page.fill("Count", "2")
+    page.activate("Ask for 2 instances")
     page.sees("All 2 fit.")
 
     page.activate("Create")
 
+    page.sees("it has no image")
+    page.activate("Close")
     page.sees("192.0.2.51")
     assert sorted(page.texts("[data-label=Node]")) == ["n1", "n2"]
     page.visit("networks/prod")

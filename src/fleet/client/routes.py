@@ -20,6 +20,7 @@ from fleet.client.errors import InvalidArgument
 KEYED: Final = re.compile(
     r"/instances(/batch|/[^/]+/(disks|fork|snapshots))?"
     r"|/images"
+    r"|/networks"
     r"|/nodes(/[^/]+/token)?"
     r"|/auth/namespaces(/[^/]+/(claims|keys|keys/[^/]+/rotate))?"
 )

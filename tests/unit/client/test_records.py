@@ -13,6 +13,7 @@ from fleet.api.routers import (
     disk_snapshots,
     images,
     namespaces,
+    networks,
     nodes,
     operations,
     quotas,
@@ -23,6 +24,7 @@ from fleet.api.routers import (
 from fleet.client import Instance, NewKey, UnexpectedResponse, records
 from fleet.client.instances import InstanceChanges, InstanceFields
 from fleet.client.namespaces import ClaimChanges, RotateOptions
+from fleet.client.networks import NetworkSettings
 from fleet.client.nodes import DrainOptions, EvacuateOptions, NodeFields, RebalanceOptions
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
@@ -35,6 +37,8 @@ from fleet.services.inventory.nodes import NodeBody
         (records.UpdatedInstance, instance_schemas.UpdatedAnswer),
         (records.Operation, operations.OperationAnswer),
         (records.Image, images.ImageAnswer),
+        (records.Network, networks.NetworkAnswer),
+        (records.NetworkInterface, networks.NetworkInterfaceAnswer),
         (records.Snapshot, disk_snapshots.SnapshotAnswer),
         (records.Node, nodes.NodeAnswer),
         (records.Task, tasks.TaskAnswer),
@@ -61,6 +65,7 @@ def test_record_has_every_field_of_the_answer(record, answer):
         (RebalanceOptions, rebalance.RebalanceBody, set()),
         (RotateOptions, namespaces.RotateBody, set()),
         (ClaimChanges, claims.ClaimFields, set()),
+        (NetworkSettings, networks.NetworkFields, set()),
     ],
 )
 def test_method_takes_every_field_of_the_body(arguments, body, positional):
