@@ -148,7 +148,7 @@ class Cluster:
             own = {
                 "NODE_NAME": name,
                 "NODE_BACKEND": "libvirt",
-                "NODE_NETWORKS": "default=user",
+                "NODE_NETWORKS": "default=user,second=user",
                 "NODE_RAM_RESERVATION_GB": 0,
                 "NODE_DISK_RESERVATION_GB": 0,
                 "LIBVIRT_URI": machine.uri(name),

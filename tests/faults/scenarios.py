@@ -10,10 +10,12 @@ from typing import Any, ClassVar, Final
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
+from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.nodes import fencings
 from fleet.ledger.records import cluster_config, disk_snapshots, images, operations, tasks
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.features import Feature
+from fleet.model.interfaces import interfaces_of
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
 from fleet.services.disk_snapshots import catalogue
@@ -226,6 +228,27 @@ class DrainRescue(StopRescue):
 
     def request(self) -> None:
         self.post(f"/nodes/{SOURCE}/drain", parallel=1)
+
+
+class ChangeNetworks(Scenario):
+    def prepare(self) -> None:
+        super().prepare()
+        self.post(f"/instances/{self.uuid}/stop", force=True)
+        await_agreement(self.cluster)
+
+    def request(self) -> None:
+        self.cluster.request("PATCH", f"/instances/{self.uuid}", {"networks": ["second"]})
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "stopped", SOURCE)
+        instance = self.rig.instance(self.uuid)
+        (interface,) = interfaces_of(self.uuid, instance.request)
+        assert (interface.network, interface.slot) == ("second", 1)
+        driver = self.rig.driver(SOURCE)
+        self.cluster.wait(lambda: driver.domains()[0].revision == instance.revision, "the domain has the update")
+        assert [row["address"] for row in HELD.all(self.rig.db, uuid=self.uuid)] == [interface.mac]
+        if self.cluster.hosts:
+            assert driver.domains()[0].macs == (interface.mac,)
 
 
 class Update(Scenario):

@@ -36,6 +36,7 @@ class Guest:
     mirror_key: str | None = None  # of the attempt that moves one of its disks
     has_free_port: bool = True
     is_in_rescue: bool = False
+    networks_revision: int = 0
     is_busy: bool = False  # it changes its memory faster than a migration copies it
 
     @property

@@ -17,6 +17,7 @@ from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
 from fleet.model.features import Feature
 from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
+from fleet.model.interfaces import interfaces_of
 from fleet.model.progress import never
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
@@ -142,6 +143,7 @@ class Host(HostCopies, HostMigrations):
             version="9.0.0",
             announces_stop=True,
             machines=(MACHINE,),
+            networks=("lan", "dmz"),
             landing=MigrationEndpoint(uri=self.uri),
             features=(
                 Feature.SNAPSHOTS,
@@ -155,6 +157,8 @@ class Host(HostCopies, HostMigrations):
                 Feature.LEFTOVERS,
                 Feature.MOVE_DISK,
                 Feature.RESCUE,
+                Feature.ADDRESSES,
+                Feature.INTERFACES,
                 Feature.MIGRATION_LIMITS,
             ),
             updates=True,
@@ -163,7 +167,8 @@ class Host(HostCopies, HostMigrations):
     def guest(self, uuid):
         if uuid not in self.guests:
             return GuestInfo()
-        return GuestInfo(machine=MACHINE, features=(Feature.SNAPSHOTS,) if self.guests[uuid].spec.own_disk else ())
+        of_disk = (Feature.SNAPSHOTS,) if self.guests[uuid].spec.own_disk else ()
+        return GuestInfo(machine=MACHINE, features=(Feature.ADDRESSES, *of_disk))
 
     def activity(self):
         return {uuid: Activity() for uuid, guest in self.guests.items() if guest.state is DomainState.RUNNING}
@@ -332,6 +337,18 @@ class Host(HostCopies, HostMigrations):
             guest.spec = replace(guest.spec, name=name, namespace=namespace)
             guest.owned = True
             guest.adopted = True
+
+    def change_networks(self, uuid, record):
+        guest = self.guests.get(uuid)
+        if guest is None:
+            return False
+        interfaces = interfaces_of(uuid, record.request)
+        is_outdated = max(guest.spec.revision or 0, guest.networks_revision) > record.revision
+        if guest.spec.interfaces != interfaces and not (guest.is_active or guest.is_saved or is_outdated):
+            self.require_online(*guest.spec.pools)
+            guest.spec = replace(guest.spec, interfaces=interfaces)
+            guest.networks_revision = record.revision
+        return guest.spec.interfaces == interfaces
 
     def write_record(self, uuid, record):
         if uuid in self.transfers:

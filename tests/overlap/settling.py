@@ -4,12 +4,14 @@ import json
 from contextlib import suppress
 
 from fleet.ledger.capacity.charges import of_instance
+from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.records import decisions, instances
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.hardware import Assignment
+from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
@@ -189,6 +191,7 @@ def _check_instance(world: World, instance) -> None:
         raise Violation("a state differs from the domain", f"{shown}, but its domain is {guest.state}")
     if guest.spec.record != record_of(instance):
         raise Violation("a domain lacks an update", f"{shown}: {guest.spec.record}")
+    _check_interfaces(world, instance, guest, shown)
     sizes = node.host.sizes(instance.uuid)
     if instance.has_cores_or_pages and instance.is_off:  # its start gives it the size of its charge
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)
@@ -309,3 +312,13 @@ def _delete_everything(world: World) -> None:
 
 def _gb_in(charge, pool: str) -> int:
     return charge.amounts.disk_gb if pool == DEFAULT_POOL else totals_of(charge.holdings)[f"pool/{pool}"]
+
+
+def _check_interfaces(world, instance, guest, shown):
+    if "interfaces" not in instance.request:
+        return
+    if guest.spec.interfaces != interfaces_of(instance.uuid, instance.request):
+        raise Violation("a domain has other networks", f"{shown}: {guest.spec.interfaces}")
+    held = {row["address"] for row in HELD.all(world.db, uuid=instance.uuid)}
+    if held != {interface.mac for interface in guest.spec.interfaces}:
+        raise Violation("an instance holds other addresses than its domain has", f"{shown}: {held}")

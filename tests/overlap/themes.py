@@ -89,6 +89,11 @@ RESCUES = replace(
     weights={"create_in_pool": 2, "rescue": 25, "lose_pool": 0.5},
     promptness=(0, 0.3, 0.7),
 )
+NETWORKS = Theme(
+    subject={"power": 3, "stop": 4, "migrate": 1, "snapshot": 0.5, "restore": 1, "power_off": 0.5, "disturb": 1},
+    weights={"networks": 25},
+    promptness=(0.3, 0.7),
+)
 BUSY_MIGRATIONS = Theme(
     subject={"migrate": 3, "resize": 1, "cancel": 1, "disturb": 1, "kill_worker": 1, "power_off": 0.5, "delete": 0.3},
     weights={"dirty_memory": 3, "finish": 6},
@@ -110,6 +115,8 @@ _BY_LAST_DIGIT = (
 def theme_of(seed: int) -> Theme:
     if seed % 80 == 43:
         return RESCUES
+    if seed % 80 == 3:
+        return NETWORKS
     if seed % 40 == 33:
         return BUSY_MIGRATIONS
     return DISK_MOVES if seed % 20 == 11 else _BY_LAST_DIGIT[seed % 10]

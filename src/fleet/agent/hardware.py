@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -40,6 +41,7 @@ def equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
+        update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, equipment.spec.record)
 
 
 def _has_process(attempt: OperationAttempt) -> bool:

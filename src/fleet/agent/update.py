@@ -1,5 +1,5 @@
 """Copying an instance's name, request and protection from the ledger to its domain, for a rebuild of the ledger.
-The driver also applies the request's rate limits.
+The driver also applies the request's rate limits, networks and filters.
 
 This is no operation. The domain shows the revision that it has, and the worker writes again whenever that differs:
 
@@ -47,6 +47,7 @@ def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uu
                         break
                     offered = present
                     continue
+                apply_networks(control, driver, uuid, wanted.record)  # first: the old revision causes a repeat
                 driver.write_record(uuid, wanted.record)
             except HypervisorError as error:
                 if error.fault is Fault.TIMED_OUT:
@@ -54,6 +55,12 @@ def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uu
                 raise
             written = wanted
     return True
+
+
+def apply_networks(control: ControlPlane, driver: Hypervisor, uuid: str, record: DomainRecord) -> None:
+    """`ledger/networks/interface_changes.py` has the steps."""
+    if record.request.get("interfaces") and driver.change_networks(uuid, record):
+        control.call(guests.confirm_networks, uuid, record.revision)
 
 
 def _may_be_newer(present: DomainRecord, wanted: DomainRecord) -> bool:

@@ -7,7 +7,7 @@ from fleet.cli.data_disk_option import describe_disk
 from fleet.cli.event_text import describe_rule
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.hardware_text import describe_held
-from fleet.cli.network_option import describe_fixed
+from fleet.cli.network_option import describe_fixed, describe_interface
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
@@ -40,6 +40,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown[name] = {key: item for key, item in value.items() if key != "affinity"}
         elif name == "fixed_addresses":
             shown[name] = describe_fixed(value)
+        elif name == "interfaces":
+            shown[name] = "\n".join(map(describe_interface, value))
         elif name == "data_disks":
             shown[name] = "\n".join(map(describe_disk, value))
         elif name == "rescue":

@@ -34,6 +34,17 @@ def describe_fixed(fixed_addresses: Mapping[str, Mapping[str, Any]]) -> str:
     return "; ".join(texts)
 
 
+def describe_interface(interface: Mapping[str, Any]) -> str:
+    floating = (f"floating {address}" for address in interface["floating"])
+    parts = [
+        *interface["addresses"],
+        *floating,
+        interface["mac"],
+        "filtered" if interface["filtered"] else "unfiltered",
+    ]
+    return f"{interface['network']}: {', '.join(parts)}"
+
+
 def _split(network: Any) -> tuple[Any, list[tuple[str, Any]]]:
     """Return the name and the settings of a text, or of a map in a request file."""
     if isinstance(network, Mapping):

@@ -9,6 +9,7 @@ from typer import Option
 from fleet.cli.completion import node_option
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import pairs
+from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
 from fleet.client.routes import without_none
@@ -34,6 +35,11 @@ class UpdateOptions(RateOptions):
     shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; at most 1h")] = None
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
+    network: Annotated[Texts, Option(help="All networks of a stopped guest, as in a create; it leaves others")] = None
+    floating: Annotated[
+        Texts, Option(metavar="NET=IP,...", help="Let these pass the filter too; NET= for none (admin)")
+    ] = None
+    filter: Annotated[Texts, Option(metavar="NET=on|off", help="Turn an interface's filter on or off (admin)")] = None
 
     def body(self) -> dict[str, Any]:
         """Return the changes for `PATCH /instances/{uuid}`."""
@@ -66,9 +72,26 @@ class UpdateOptions(RateOptions):
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(shutdown_seconds=self.shutdown_timeout)
         body |= self.rate_fields()
+        body |= self._interface_fields()
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body
+
+    def _interface_fields(self) -> dict[str, Any]:
+        try:
+            fields = network_fields(self.network) if self.network else {}
+        except ValueError as error:
+            raise Misused(f"--network: {error}") from None
+        for text in self.floating or ():
+            name, equals, listed = text.partition("=")
+            if not equals:
+                raise Misused(f"--floating {text!r} lacks the network", "for example --floating prod=192.0.2.250")
+            fields.setdefault("floating_addresses", {}).setdefault(name, []).extend(listed.replace(",", " ").split())
+        for name, state in pairs(self.filter or [], "--filter").items():
+            if state not in {"on", "off"}:
+                raise Misused(f"--filter {name}= takes on or off, not {state!r}")
+            fields.setdefault("filters", {})[name] = state == "on"
+        return fields
 
     @property
     def tags_without_value(self) -> list[str]:

@@ -78,6 +78,10 @@ class InstanceChanges(TypedDict, total=False):
     disk_iops: int
     disk_rate_mb: int
     network_rate_mb: int
+    networks: list[str]
+    fixed_addresses: dict[str, dict[str, Any]]
+    floating_addresses: dict[str, list[str]]
+    filters: dict[str, bool]
     force: bool
     dry_run: bool
 
@@ -223,7 +227,7 @@ class Instances:
         return found[0] if found else None
 
     def update(self, instance: InstanceReference, /, **changes: Unpack[InstanceChanges]) -> UpdatedInstance:
-        """Change what is given, without touching the guest. Tags and metadata are merged with those that it has."""
+        """Change what is given. Tags and metadata are merged with its own. `networks` needs a stopped guest."""
         return UpdatedInstance.of(self._session.request("PATCH", instance_path(instance), changes))
 
     def resize(

@@ -5,6 +5,7 @@
 | its node                               | arrivals and other updates there, and a change of labels   |
 | the groups that affected rules look at | the same on those nodes                                    |
 | its namespace, shared, for a rename    | a create with `unique_name`                                |
+| the networks that it joins             | a change of their records, and other joins                 |
 | its charges                            | the start of a move, which then finds the new revision     |
 | its row                                | a delete, and the admission of a pending instance          |
 """
@@ -21,21 +22,24 @@ from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
+from fleet.ledger.networks import interface_changes
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
-from fleet.ledger.records import events, instances, namespaces, operations, snapshot_schedules, watches
+from fleet.ledger.records import addresses, events, instances, namespaces, operations, snapshot_schedules, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Busy, Charge
 from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import Conflict, NoSuch
+from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
 from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
+from fleet.model.stored_request import StoredRequest, without_fields
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints, pin_constraint
 
@@ -54,6 +58,7 @@ RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generati
 WORKERS = Sql("SELECT worker FROM nodes WHERE id IN :nodes AND worker IS NOT NULL")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
+MARK_UNLISTED = Sql("UPDATE instances SET addresses_listed = 'no' WHERE uuid = :uuid")
 CHANGED_SINCE = Sql(f"""
     SELECT JSON_EXTRACT(payload, '$.changed') FROM events
     WHERE object_type = 'instance' AND object_id = :uuid AND message = '{UPDATED}' AND at > :since
@@ -85,6 +90,13 @@ class UpdateResult:
         return bool(self.own_breaks or self.neighbour_breaks)
 
 
+class _NotWritten(Exception):
+    """Rolls back the addresses that the update has taken."""
+
+    def __init__(self, result: UpdateResult) -> None:
+        self.result = result
+
+
 def update(
     db: Database, uuid: str, namespace: str, wanted: InstanceUpdate, *, with_rules: bool, by: str
 ) -> UpdateResult | Busy | Outdated:
@@ -94,8 +106,17 @@ def update(
     """
 
     def work(conn: Connection) -> UpdateResult:
-        before, held = _lock(conn, uuid, namespace if wanted.name else None)
-        result = _changed(before, wanted)
+        node_ids = _lock_nodes(conn, uuid)
+        if wanted.name or wanted.names_interfaces:
+            namespaces.HOLD.first(conn, name=namespace)
+        seen = instances.get(conn, uuid) if wanted.names_interfaces else None
+        interfaces = None if seen is None else interface_changes.reserve(conn, seen, wanted)
+        before, held = _lock_instance(conn, uuid, node_ids)
+        if seen is not None and seen.request != before.request:
+            raise Rollback(Outdated("instance"))
+        result = _changed(before, wanted, interfaces)
+        if any(name in InterfaceUpdate.model_fields for name in result.changed):
+            interface_changes.require_changeable(conn, before, result.after.request, charges=len(held))
         if "protected" in result.changed and result.after.protected:
             _require_no_rebuild(conn, before)
         if any(name in LIMIT_FIELDS for name in result.changed):
@@ -107,7 +128,7 @@ def update(
                 raise Conflict(problem, state=str(before.state))
             result = _checked(conn, result, held[0].node_id, with_rules=with_rules)
         if wanted.dry_run or not result.changed or (result.breaks_constraints and not wanted.force):
-            return result
+            raise _NotWritten(result)
         _write(conn, result, _events(result, by))
         RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
         db.fault("api_before_update_commit")
@@ -122,6 +143,8 @@ def update(
 
     try:
         return db.unit_once(work, is_committed)
+    except _NotWritten as unwritten:
+        return unwritten.result
     except Rollback as rollback:
         outcome = rollback.outcome
         assert isinstance(outcome, Busy | Outdated)
@@ -146,7 +169,7 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
     """
 
     def work(conn: Connection) -> bool:
-        before, held = _lock(conn, uuid, None)
+        before, held = _lock_instance(conn, uuid, _lock_nodes(conn, uuid))
         if not is_behind(conn, before, record):
             return True
         if any(operation.kind in DESTRUCTIVE_KINDS for operation in operations.unfinished(conn, uuid)):
@@ -158,6 +181,10 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
             after = replace(after, name=taken.name, request=request_with(before.request, taken))
         result = UpdateResult(before=before, after=after, changed=_differing(before, after))
         _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning")])
+        # Against the lock order, but rare, and a deadlock repeats the work. `address_list` reports a duplicate.
+        for address in sorted(addresses.named_in(after.request) - addresses.named_in(before.request)):
+            if addresses.take(conn, uuid, address) is not None:
+                MARK_UNLISTED.run(conn, uuid=uuid)
         if takes_all:
             disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
             # Not the present time, because another copy of the domain may be newer still.
@@ -179,12 +206,14 @@ def _merged(conn: Connection, instance: InstanceView, record: DomainRecord) -> D
     return with_later_updates(record, present, changed)
 
 
-def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceView, list[Charge]]:
+def _lock_nodes(conn: Connection, uuid: str) -> list[int]:
     node_ids = sorted(charge.node_id for charge in charges.of_instance(conn, uuid))
     for node_id in node_ids:
         node_rows.lock(conn, node_id)
-    if namespace is not None:
-        namespaces.HOLD.first(conn, name=namespace)
+    return node_ids
+
+
+def _lock_instance(conn: Connection, uuid: str, node_ids: list[int]) -> tuple[InstanceView, list[Charge]]:
     charges.lock(conn, uuid)
     LOCK.first(conn, uuid=uuid)
     held = charges.of_instance(conn, uuid)
@@ -215,11 +244,15 @@ def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
         raise Conflict(f"{problem}; {remedy}", state=str(instance.state), operation=operation.uuid)
 
 
-def _changed(before: InstanceView, wanted: InstanceUpdate) -> UpdateResult:
+def _changed(before: InstanceView, wanted: InstanceUpdate, interfaces: StoredRequest | None) -> UpdateResult:
+    request = wanted.applied_to(before.request)
+    if interfaces is not None:
+        request = without_fields(request, STORED_FIELDS)
+        request |= interfaces
     after = replace(
         before,
         name=wanted.name or before.name,
-        request=wanted.applied_to(before.request),
+        request=request,
         protected=wanted.protected if "protected" in wanted.model_fields_set else before.protected,
     )
     changed = _differing(before, after)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.domain import DomainRecord
 from fleet.model.input_errors import invalid
+from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import parse_stored_request
 from fleet.model.stored_request import StoredRequest, only_fields, without_fields
@@ -39,7 +40,7 @@ VOIDED_KINDS: Final = frozenset({OperationKind.RESTORE, OperationKind.REMOVE_DIS
 
 VOIDING_STEP: Final = 10_000  # microseconds: more than updates add meanwhile, and less than such work takes
 REVISION_MAX: Final = 2**62
-_UPDATED_FIELDS: Final = InstanceUpdate.model_fields.keys() - {"name", "protected", "force", "dry_run"}
+_UPDATED_FIELDS: Final = {*InstanceUpdate.model_fields, *STORED_FIELDS} - {"name", "protected", "force", "dry_run"}
 _CHARGED_DISK_FIELDS: Final = frozenset({"name", "pool", "size_gb"})
 
 
@@ -55,8 +56,10 @@ def request_with(stored: StoredRequest, record: DomainRecord) -> StoredRequest:
     """
     if is_later(record, REVISION_MAX):
         raise invalid("revision", "is no time")
-    request = without_fields(stored, _UPDATED_FIELDS)
-    request |= only_fields(record.request, _UPDATED_FIELDS)
+    # Each change of an instance's networks gives it `interfaces`.
+    fields = _UPDATED_FIELDS if record.request.get("interfaces") else _UPDATED_FIELDS - STORED_FIELDS
+    request = without_fields(stored, fields)
+    request |= only_fields(record.request, fields)
     request["name"] = record.name
     recorded_disks = record.request.get("data_disks") or []
     checked = parse_stored_request({**request, "data_disks": recorded_disks})
@@ -72,6 +75,8 @@ def with_later_updates(record: DomainRecord, present: DomainRecord, changed: Col
     if not changed:
         return record
     fields = {name.partition(".")[0] for name in changed}
+    if not fields.isdisjoint(InterfaceUpdate.model_fields):
+        fields |= STORED_FIELDS
     request = without_fields(record.request, fields)
     request |= only_fields(present.request, fields)
     return replace(

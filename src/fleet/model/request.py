@@ -324,9 +324,13 @@ class InstanceRequest(StrictModel):
 
     @pydantic.field_validator("interfaces")
     @classmethod
-    def _check_interfaces(cls, settings: dict[str, InterfaceSettings]) -> dict[str, InterfaceSettings]:
+    def _check_interfaces(
+        cls, settings: dict[str, InterfaceSettings], info: ValidationInfo
+    ) -> dict[str, InterfaceSettings]:
         if settings and not issubclass(cls, PlacementRequest):
             raise ValueError("only fleet sets this field")
+        if not set(settings).issubset(info.data.get("networks", ())):
+            raise ValueError("has a name that is not in networks")
         return settings
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")

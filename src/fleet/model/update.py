@@ -8,6 +8,7 @@ from pydantic import Field
 
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
+from fleet.model.interface_update import InterfaceUpdate, interface_values
 from fleet.model.json_schemas import without_defaults
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate, RateLimits
@@ -37,7 +38,7 @@ class PlacementUpdate(StrictModel):
     labels: Changes = Field(default=None, description="The node labels that it requires; changed like `tags`")
 
 
-class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
+class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     """A field that is left out keeps its value."""
 
     name: Name = Field(default="", description="The guest's own host name does not change")
@@ -66,7 +67,7 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
         return self
 
     def applied_to(self, stored: StoredRequest) -> StoredRequest:
-        """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
+        """Return the stored request with all changes but those of its interfaces. Raises InvalidRequest."""
         given = self.model_fields_set
         body = self.model_dump(
             mode="json", include=given & {"restart", "shutdown_seconds", "placement_rules", "affinity", *LIMIT_FIELDS}
@@ -133,6 +134,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "restart": stored.get("restart", RestartPolicy.NO.value),
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
         **RateLimits.of(stored)._asdict(),
+        **interface_values(stored),
     }
 
 

@@ -27,7 +27,7 @@ from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
 from fleet.names import SYSTEM
-from fleet.terraform import data_disks, instance_arguments, protection
+from fleet.terraform import data_disks, instance_arguments, interfaces, protection
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output, without_nulls
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
 from fleet.terraform.problems import Problem, exists_already, program, report, reporting, warn
@@ -84,6 +84,8 @@ class InstanceResource(FleetResource):
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
         plan.private = json.dumps({name: prior[name] for name in ("id", "name", "protected")}).encode()
+        if plan.replaced_by == ["networks"] and plan.state["networks"] != []:
+            _plan_networks(prior, plan)
         undecided = [name for name in plan.replaced_by if not is_known(config[name])]
         plan.replaced_by = [name for name in plan.replaced_by if name not in undecided]
         if plan.replaced_by:
@@ -178,6 +180,9 @@ class InstanceResource(FleetResource):
         instance = self._wait(accepted)
         if planned["wait_for_address"]:
             instance = waiting.for_address(client, accepted.uuid, seconds, on_poll)
+        filtering = {name: without_nulls(planned[name]) for name in interfaces.NAMES if planned[name]}
+        if filtering:
+            instance = client.instances.update(instance, **filtering)
         if planned["protected"]:  # last, so that an instance whose create has failed can be replaced
             instance = client.instances.update(instance, protected=True)
         return instance
@@ -194,6 +199,8 @@ class InstanceResource(FleetResource):
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
         actual |= {name: current[name] for name in (*fixed, "unrecorded") if current[name] is not None}
+        if any(current[name] for name in interfaces.NAMES):
+            actual |= interfaces.actual(instance, current, self.connection.client.networks.node_networks())
         if actual["pin"] and instance.node not in {None, actual["pin"]}:
             summary = f"instance {instance.name} is pinned to {actual['pin']}, but is on {instance.node}"
             ctx.diagnostics.add_warning(summary, f"To move it there: fleet instance migrate {instance.uuid}")
@@ -385,6 +392,15 @@ def _state_of(instance: Instance) -> State:
         "ports": instance.ports,
         "unrecorded": [],
     }
+
+
+def _plan_networks(prior: State, plan: Plan) -> None:
+    if prior["state"] == "stopped":
+        plan.replaced_by = []
+        plan.state |= dict.fromkeys(("addresses", "mac_addresses"), Unknown)
+    else:
+        summary = f"instance {prior['name']} can change its networks in place only while it is stopped"
+        plan.warnings[summary] = f"To keep it and its disks, plan again after: fleet instance stop {prior['id']} --wait"
 
 
 def _are_known(*values: Any) -> bool:

@@ -24,7 +24,7 @@ from fleet.model.rules import parse_rules, trim_tags
 from fleet.model.sizes import Size
 from fleet.model.ssh_key import key_entries, parse_ssh_key
 from fleet.model.update import InstanceUpdate
-from fleet.terraform import data_disks
+from fleet.terraform import data_disks, interfaces
 from fleet.terraform.attributes import (
     BOOLEAN,
     NUMBER,
@@ -140,7 +140,9 @@ _LISTED: Final = (
     Argument("network_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for each interface; default: the ceiling", Unknown),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
-    Argument("networks", TEXTS, Change.REPLACES, "Default: the node's first network", [], without_nulls),
+    Argument(
+        "networks", TEXTS, Change.REPLACES, "Default: the node's first; in place while stopped", [], without_nulls
+    ),
     Argument("fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses),
     Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys; an entry may hold a file with several", [], _keys),
     # With the default "", Terraform would show a warning about a sensitive value at each create.
@@ -174,7 +176,7 @@ def _derived() -> Iterator[Argument]:
             )
 
 
-ARGUMENTS: Final = (*_LISTED, *_derived())
+ARGUMENTS: Final = (*_LISTED, *interfaces.ARGUMENTS, *_derived())
 
 
 def check(config: Mapping[str, Any], model: type[InstanceRequest]) -> None:
@@ -218,7 +220,7 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
             changes[name] = dict.fromkeys(argument.meaning(prior[name])) | argument.meaning(planned[name])
         else:
             changes[name] = _field_value(name, planned[name])
-    return _with_placement(changes)
+    return _with_placement(changes | interfaces.changes(prior, planned))
 
 
 def _field_value(name: str, value: Any) -> Any:

@@ -138,3 +138,9 @@ def fork(world, source, name, force=""):
 @step(5, choices.migrations)
 def migrate(world, name, destination=None):
     placed(migrate_instance(world.ctx, instance_named(world, name), destination, replaces_devices=True))
+
+
+@step(0, choices.guests, one_of("lan", "dmz", "lan,dmz", "dmz,lan"))
+def networks(world, name, names):
+    instance = instance_named(world, name)
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(networks=names.split(","))))

@@ -224,7 +224,7 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
 @router.patch("/{uuid}", operation_id="instance_update", response_model=UpdatedAnswer, responses=errors(404, 409))
 @has_dry_run
 def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: InstanceUpdate) -> Response:
-    """Change an instance's name, tags, metadata, constraints, protection, restart policy or rate limits (admin).
+    """Change an instance's name, tags, metadata, constraints, protection, restart policy, interfaces or rate limits.
 
     An update that newly breaks a constraint of this or another instance is refused unless `force` is set.
     """

@@ -212,7 +212,7 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
     exit_code: ExitCode = False,
 ) -> None:
-    """Change an instance's name, tags, constraints, protection, restart policy or rate limits (admin)."""
+    """Change an instance's name, tags, constraints, protection, restart policy, networks or rate limits (admin)."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
     path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)

@@ -425,6 +425,7 @@ table(
     column("network", Name, primary_key=True),  # empty for a MAC address
     column("address", String(39), primary_key=True),
     column("instance_uuid", Uuid),
+    index("instance_uuid", since=27),
     since=15,
 )
 

@@ -8,7 +8,7 @@ from fleet.config import ConfigError
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger import updates
 from fleet.ledger.apply import apply
-from fleet.ledger.networks import members
+from fleet.ledger.networks import interface_changes, members
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import events, instances, migration, operations
@@ -87,6 +87,14 @@ def offer_record(scope: NodeScope, uuid: Id, record: DomainRecord) -> bool:
     if instance is None or instance.node_id is None or instance.external or not scope.allows(instance.node_id):
         return False
     return not updates.is_behind(scope.db, instance, record) or updates.take_record(scope.db, uuid, record)
+
+
+@node_call("guests.confirm_networks")
+def confirm_networks(scope: NodeScope, uuid: Id, revision: int | None) -> None:
+    """The domain has the networks of this revision. A later one brings its own confirmation."""
+    instance = instances.get(scope.db, uuid)
+    if instance and instance.node_id is not None and scope.allows(instance.node_id) and instance.revision == revision:
+        interface_changes.free_left(scope.db, instance)
 
 
 @node_call("guests.facts")

@@ -5,12 +5,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.ledger import updates
+from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.features import Feature
+from fleet.model.interfaces import held_addresses
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
@@ -29,7 +31,8 @@ TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
 # These decide where an evacuation can put the instance.
-RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds", *LIMIT_FIELDS}
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds", "networks", *LIMIT_FIELDS}
+SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks only at its second boot, so reboot it"
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -46,10 +49,9 @@ def update_instance(
     """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
-    if not wanted.model_fields_set.isdisjoint(LIMIT_FIELDS):
-        if namespace is not None:
-            raise Forbidden("only the admin can change the rate limits of an instance")
-        require_machine(instance)
+    _require_allowed(instance, wanted, is_admin=namespace is None)
+    if wanted.fixed_addresses:
+        address_list.complete(db)
     if wanted.snapshot_every_seconds:
         require_own_disk(db, instance)
     pin = wanted.placement.node
@@ -84,12 +86,31 @@ def update_instance(
         warnings += misspellings.tag_warnings(ctx, instance.namespace, request, refresh=True)
     if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
         warnings.append(NO_PANIC_DEVICE)
+    if "networks" in result.changed:
+        warnings += _network_warnings(result)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
         ctx.fault("api_after_update_commit_before_wake")
         _wake_worker(ctx, result.after)
     return Updated(result.after, result.changed, warnings)
+
+
+def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, *, is_admin: bool) -> None:
+    if not wanted.model_fields_set.isdisjoint(LIMIT_FIELDS):
+        if not is_admin:
+            raise Forbidden("only the admin can change the rate limits of an instance")
+        require_machine(instance)
+    if wanted.is_for_admin and not is_admin:
+        raise Forbidden("only the admin can name addresses, or change a filter")
+    if wanted.names_interfaces:
+        require_machine(instance)
+
+
+def _network_warnings(result: UpdateResult) -> list[str]:
+    left = sorted(held_addresses(result.before.request) - held_addresses(result.after.request))
+    warnings = [f"it leaves {network}, and gives up {address}" for network, address in left]
+    return warnings if "interfaces" in result.before.request else [*warnings, SECOND_BOOT]
 
 
 def _in_words(result: UpdateResult) -> list[str]:

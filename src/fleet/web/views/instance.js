@@ -39,6 +39,12 @@ function fixedAddresses([network, fixed]) {
   return [el("p", el("b", network)), settings];
 }
 
+const networkInterface = ({ network, addresses, floating, filtered }) => [
+  el("p", el("b", network), filtered ? ", filtered" : ", unfiltered"),
+  addresses.map((address) => el("p", copyable(address))),
+  floating.map((address) => el("p", "floating ", copyable(address))),
+];
+
 const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>
   seconds > 0 && `every ${TIME.show(seconds)}, keeping ${keep}`;
 
@@ -70,6 +76,7 @@ const details = (instance) =>
     Networks: instance.networks.join(", "),
     Addresses: lines(instance.addresses),
     "MAC addresses": lines(instance.mac_addresses),
+    Interfaces: (instance.interfaces ?? []).map(networkInterface),
     "Fixed addresses": Object.entries(instance.fixed_addresses).map(fixedAddresses),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
     Tags: tagLinks(instance),

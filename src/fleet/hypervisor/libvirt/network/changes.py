@@ -18,17 +18,22 @@ from fleet.hypervisor.libvirt.boot.guest_files import seed
 from fleet.hypervisor.libvirt.boot.seed_reader import read_seed
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
+from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
 from fleet.hypervisor.libvirt.xml.domain import metadata_in
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of
 from fleet.hypervisor.libvirt.xml.interfaces import DIGEST, digest_of, forwarding_address, put_interfaces
+from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import file_errors, refused
 from fleet.model.interfaces import SEED_VERSION_MAX, Interface, interfaces_of
 from fleet.model.network import NodeNetwork
 from fleet.storage.guests import GuestStorage
+from fleet.telemetry import get_logger
 
 REVISION: Final = "interfaces_revision"  # of the last change; the record's own is written later
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,12 +65,15 @@ class NetworkChanges:
         if is_outdated or domain.isActive() or domain.hasManagedSaveImage():
             return False
         networks = [self._network(interface.network) for interface in interfaces]
-        metadata.write(lib, domain, {**own, DIGEST: ""}, lib.VIR_DOMAIN_AFFECT_CONFIG)
-        self._replace_seed(domain, record, interfaces)
+        if own.pop(DIGEST, None):
+            metadata.write(lib, domain, own, lib.VIR_DOMAIN_AFFECT_CONFIG)
+        if self._replace_seed(domain, record, interfaces):
+            own[DIGEST] = digest_of(interfaces)
+        filters.define_for(domain.connect(), record.request)
         devices = find_or_add(stored, "devices")
         put_interfaces(devices, interfaces, networks)
+        put_limits(stored)
         keep_spare_ports(devices)
-        own[DIGEST] = digest_of(interfaces)
         own[REVISION] = str(revision)
         own.update(seed_version=str(SEED_VERSION_MAX), forwarded_from=forwarding_address(networks))
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
@@ -77,12 +85,14 @@ class NetworkChanges:
                 return network
         raise refused(f"this node has no network {name}")
 
-    def _replace_seed(self, domain: Any, record: DomainRecord, interfaces: Sequence[Interface]) -> None:
+    def _replace_seed(self, domain: Any, record: DomainRecord, interfaces: Sequence[Interface]) -> bool:
+        """A seed that is not fleet's must not keep its guest from starting. Each start looks at it again."""
         uuid = domain.UUIDString()
         home = self.storage.home(uuid)
         old = read_seed(self.link.libvirt, domain, home.seed)
         if old is None:
-            raise refused(f"the cloud-init seed of {record.name} cannot be read, so its networks cannot change")
+            _log.warning("guest.seed_not_replaced", instance_id=uuid)
+            return False
         content = seed(
             uuid=uuid,
             name=old.host_name,
@@ -95,3 +105,4 @@ class NetworkChanges:
         )
         with file_errors(f"the cloud-init seed of {record.name} cannot be written"):
             home.replace_seed(content)
+        return True

@@ -17,7 +17,7 @@ NO_IPV4: Final = "0.0.0.0"  # noqa: S104 - the source of DHCP requests and ARP p
 NO_IPV6: Final = "::"
 
 # The first match decides. No variable is called `$IP`: if that is missing, libvirt believes the guest's first packet.
-_RULES: Final = (
+_RULES: Final[tuple[tuple[str, str, dict[str, str]], ...]] = (
     ("drop", "mac", {"match": "no", "srcmacaddr": "$MAC"}),
     ("drop", "ip", {"protocol": "udp", "srcportstart": "67"}),  # from a DHCP server or relay
     ("drop", "ip", {"protocol": "udp", "dstportstart": "68"}),  # to a DHCP client, which may ignore the source port

@@ -26,6 +26,7 @@ def _add_networks() -> None:
 def upgrade() -> None:
     op.add_column("namespaces", Column("ceilings", JSON, nullable=True))
     op.add_column("instances", Column("rescue", JSON))
+    op.create_index("ix_instance_addresses_instance_uuid", "instance_addresses", ["instance_uuid"])
     op.create_table(
         "group_turns",
         Column("namespace", String(63), primary_key=True),
@@ -56,5 +57,6 @@ def downgrade() -> None:
     op.drop_column("charges", "spare_disk_gb")
     op.drop_table("namespace_quotas")
     op.drop_column("namespaces", "ceilings")
+    op.drop_index("ix_instance_addresses_instance_uuid", "instance_addresses")
     op.drop_table("group_turns")
     op.drop_column("instances", "rescue")

@@ -136,13 +136,21 @@ options:
     description: User data for cloud-init. Fixed at creation. A diff shows only its SHA-256.
     type: str
   networks:
-    description: The names of its networks. The default is the node's first one. Fixed at creation.
+    description:
+      - The names of its networks. The default is the node's first one.
+      - They change in place if the instance is stopped, or with O(state=stopped). O(replace=true) replaces it instead.
     type: list
     elements: str
   fixed_addresses:
     description:
       - For some of O(networks), their C(mac), C(addresses), C(gateways), C(dns) and C(search) domains.
       - Fixed at creation.
+    type: dict
+  floating_addresses:
+    description: For some of its networks, the list of further addresses that pass the filter. Only for the admin.
+    type: dict
+  filters:
+    description: For some of its networks, whether the filter is on. Only for the admin.
     type: dict
   max_cpus:
     description: The limit up to which a running guest can get more vCPUs. Fixed at creation.

@@ -1,0 +1,160 @@
+"""Changes an instance's interfaces inside an update (`ledger/updates.py`), and frees what it has left (ADR 61).
+
+| step                    | the request has  | the domain has   | the instance holds      |
+|-------------------------|------------------|------------------|-------------------------|
+| the update commits      | the new networks | the old ones     | the addresses of both   |
+| the worker changes it   | the new networks | the new ones     | the addresses of both   |
+| the worker confirms     | the new networks | the new ones     | only the new addresses  |
+
+A start takes the last two steps first, so a guest never boots on a network that it has left.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Source, Sql
+from fleet.ledger.networks import allocation, records
+from fleet.ledger.nodes import node_rows
+from fleet.ledger.records import addresses, instances, operations
+from fleet.ledger.records.addresses import EVERY_NETWORK, Address
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.cluster_network import Networks
+from fleet.model.errors import Conflict
+from fleet.model.features import Feature
+from fleet.model.input_errors import invalid
+from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, with_filters, with_networks
+from fleet.model.interfaces import interfaces_of
+from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.network_access import may_join, not_open, reported_network
+from fleet.model.node import Offer
+from fleet.model.rate_limits import require_enforceable
+from fleet.model.request import parse_stored_request
+from fleet.model.stored_request import StoredRequest, only_fields, without_fields
+from fleet.names import qualified
+
+WORKER = Sql("SELECT worker FROM nodes WHERE id = :node_id")
+HELD = Sql("SELECT network, address FROM instance_addresses WHERE instance_uuid = :uuid")
+
+
+def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) -> StoredRequest:
+    """Take the new addresses, and return the `STORED_FIELDS`. The caller has locked the node and the namespace."""
+    worker = json.loads(WORKER.scalar(conn, node_id=instance.node_id or 0) or "{}")  # a simulated node has none
+    offer = Offer.reported(worker)
+    before = parse_stored_request(instance.request)
+    present = before.networks or [reported_network(instance.guest) or offer.default_network]
+    aliases = {network.name: name for name, network in records.load(conn).items() if network.name not in present}
+    wanted = given.resolved(aliases)
+    request = with_networks(before, present, wanted)
+    joined = [name for name in request.networks if name not in present]
+    locked = allocation.LOCK.all(conn, names=[*joined, *wanted.floating_addresses])
+    networks = {row["node_network"]: records.parsed(row["definition"]) for row in locked}
+    for name in joined:
+        if not may_join(networks, instance.namespace, name, offer.closed_networks):
+            raise not_open(instance.namespace, name)
+    if joined:
+        _require_confirmed(conn, instance, joined)
+        request = allocation.join(conn, instance.uuid, instance.namespace, request, joined)
+    request = with_filters(request, wanted)
+    after = without_fields(instance.request, STORED_FIELDS)
+    after |= only_fields(request.stored(), STORED_FIELDS)
+    if worker and after != instance.request:
+        _require_able(worker, instance, after, joined)
+    _reserve_named(conn, instance.uuid, after, joined)
+    _require_spare(conn, instance, wanted.floating_addresses, networks)
+    return only_fields(after, STORED_FIELDS)
+
+
+def require_changeable(conn: Connection, instance: InstanceView, after: StoredRequest, *, charges: int) -> None:
+    """The caller has locked the instance, so no operation is requested meanwhile."""
+    state = str(instance.shown_state)
+    before = instance.request
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet does not manage the interfaces of an adopted guest", state=state)
+    if charges != 1:
+        raise Conflict("the instance is being moved, or has no node; change its interfaces later", state=state)
+    if "interfaces" in before and before.get("networks") == after.get("networks"):
+        return  # its seed stays
+    if state != InstanceState.STOPPED or instance.rescue is not None:
+        stop = f"fleet instance stop {qualified(instance.namespace, instance.name)} --wait"
+        raise Conflict(f"only a stopped guest can change its networks, or get its first filter: {stop}", state=state)
+    for operation in operations.unfinished(conn, instance.uuid):
+        problem = f"the instance has an unfinished {operation.kind}; change its networks when that has ended"
+        raise Conflict(problem, state=state, operation=operation.uuid)
+    # compat(0.1.0): its guests would get other MAC addresses and DHCP leases.
+    if instance.guest.get("machine") and Feature.ADDRESSES not in instance.guest.get("features", ()):
+        raise Conflict("a guest that fleet 0.1.0 has made cannot change its networks; a fork of it can", state=state)
+
+
+def free_left(db: Database, instance: InstanceView) -> None:
+    """Its node has confirmed that the domain has the interfaces of this request."""
+
+    def work(conn: Connection) -> None:
+        assert instance.node_id is not None
+        node_rows.lock(conn, instance.node_id)  # keeps out the next update
+        present = instances.get(conn, instance.uuid)
+        if present is not None and (present.node_id, present.revision) == (instance.node_id, instance.revision):
+            for address in _left(conn, present):
+                addresses.DELETE.run(conn, address._asdict(), uuid=instance.uuid)
+
+    if _left(db, instance):
+        db.unit(work)
+
+
+def _left(source: Source, instance: InstanceView) -> list[Address]:
+    if "interfaces" not in instance.request:
+        return []
+    macs = {interface.mac for interface in interfaces_of(instance.uuid, instance.request)}
+    held = (Address(**row) for row in HELD.all(source, uuid=instance.uuid))
+    return sorted(one for one in held if one.network not in instance.request["networks"] and one.address not in macs)
+
+
+def _require_confirmed(conn: Connection, instance: InstanceView, joined: Sequence[str]) -> None:
+    """Otherwise a guest on a silent node could use up a range by leaving and joining it."""
+    for address in _left(conn, instance):
+        if address.network in joined:
+            problem = f"its node has not yet confirmed that the guest has left {address.network}; try again later"
+            raise Conflict(problem, state=str(instance.shown_state))
+
+
+def _require_able(
+    worker: Mapping[str, Any], instance: InstanceView, after: StoredRequest, joined: Sequence[str]
+) -> None:
+    offer = Offer.reported(worker)
+    if Feature.INTERFACES not in offer.features:
+        raise Conflict("the worker of the instance's node cannot change interfaces; upgrade it", feature="interfaces")
+    for interface in interfaces_of(instance.uuid, after):
+        name = interface.network
+        if name in joined and name not in offer.networks:
+            raise Conflict(f"the instance's node has no network {name}; check the name, or migrate the instance first")
+        if name in offer.user_networks and (interface.addresses or name in after.get("fixed_addresses", ())):
+            raise Conflict(f"{name} is a `user` network on the instance's node, which chooses the addresses itself")
+        if interface.filtered and Feature.FILTER not in offer.features:
+            raise Conflict(f"the instance's node cannot filter on {name}; migrate the instance first", feature="filter")
+    require_enforceable(after, worker)
+
+
+def _reserve_named(conn: Connection, uuid: str, request: StoredRequest, joined: Sequence[str]) -> None:
+    macs = {interface.network: interface.mac for interface in interfaces_of(uuid, request)}
+    if len(set(macs.values())) < len(macs):
+        raise invalid("fixed_addresses", "names a MAC address that another interface of the instance has")
+    named = {address for address in addresses.named_in(request) if address.network in joined}
+    addresses.reserve(conn, uuid, named | {Address(EVERY_NETWORK, macs[name]) for name in joined})
+
+
+def _require_spare(
+    conn: Connection, instance: InstanceView, floating: Mapping[str, Sequence[str]], networks: Networks
+) -> None:
+    """Several guests share a floating address, so it has no holder."""
+    for name, listed in floating.items():
+        earlier = instance.request.get("interfaces", {}).get(name, {}).get("floating", ())
+        for address in sorted(set(listed).difference(earlier)):
+            if name in networks and networks[name].hands_out(address):
+                problem = f"{address} is in the range of network {networks[name].name}; choose one outside it"
+                raise invalid("floating_addresses", problem)
+            holder = addresses.holder(conn, Address(name, address))
+            if holder is not None and holder.uuid != instance.uuid:
+                addresses.require_free(conn, [Address(name, address)])

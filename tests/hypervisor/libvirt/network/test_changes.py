@@ -1,0 +1,83 @@
+"""A real guest joins and leaves bridges. libvirtd runs as root, in namespaces of its own."""
+
+from dataclasses import replace
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from fleet.hypervisor.libvirt.boot.guest_files import seed
+from fleet.model.interfaces import interfaces_of
+from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
+from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID
+from tests.hypervisor.system_libvirt import system_libvirt
+from tests.hypervisor.taps import in_network_of, shell
+from tests.provision import IPTABLES, required
+from tests.servers import wait_until
+
+pytestmark = pytest.mark.system
+
+USER_DATA = "#!/bin/sh\nip -o link; ip -o address; ping -c 1 192.0.2.1; echo the end\n"
+PROD = {"slot": 1, "automatic": {"addresses": ["192.0.2.10/24"]}, "filtered": True}
+BRIDGE = "ip link add br0 mtu 1450 type bridge; ip address add 192.0.2.1/24 dev br0; ip link set br0 up"
+
+
+def record(revision, **settings):
+    return replace(EMPTY.record, revision=revision, request={"networks": list(settings), "interfaces": settings})
+
+
+def test_guest_boots_on_its_new_network_with_the_mtu_of_the_bridge(
+    host_packages, hosts_folder, tiny_image, monkeypatch
+):
+    def stored():
+        return ET.fromstring(connection.lookupByUUIDString(UUID).XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE))
+
+    def buses():
+        return [address.get("bus") for address in stored().iterfind("devices/interface/address")]
+
+    def ports():
+        return len(stored().findall("devices/controller[@model='pcie-root-port']"))
+
+    def console():
+        return driver.console(UUID, 0, 100_000).content.decode(errors="replace")
+
+    required(IPTABLES)
+    libvirt = load_binding(host_packages)
+    node = hosts_folder / "node"
+    with system_libvirt(host_packages, hosts_folder) as (process, uri):
+        in_network_of(process.pid, lambda: shell(BRIDGE))
+        monkeypatch.setattr(
+            "fleet.hypervisor.libvirt.network.mtu.DEVICES", node / f"/proc/{process.pid}/root/sys/class/net"
+        )
+        connection = libvirt.open(uri)
+        driver = open_driver(uri, node, networks="user=user,prod=bridge:br0")
+        spec = replace(EMPTY, memory_mb=160, boot=put_tiny(tiny_image, node), user_data=USER_DATA, starts=False)
+        driver.create(replace(spec, interfaces=interfaces_of(UUID, {}), seed_utc_offset_seconds=0))
+        (first_bus,) = buses()
+        first_ports = ports()
+
+        both = record(1, prod=PROD, user={"slot": 0})
+        assert driver.change_networks(UUID, both)
+        assert (buses()[1], ports()) == (first_bus, first_ports + 1)
+        only_prod = record(2, prod=PROD)
+        assert driver.change_networks(UUID, only_prod)
+        assert not driver.change_networks(UUID, both), "it is outdated"
+
+        (interface,) = interfaces_of(UUID, only_prod.request)
+        on_next_node = seed(
+            uuid=UUID,
+            name="web",
+            ssh_keys=(),
+            user_data=USER_DATA,
+            mac_addresses=[interface.mac],
+            interfaces=[interface],
+        )
+        assert (node / "guests" / UUID / "seed.iso").read_bytes() == on_next_node
+        assert b"set-name: eth1" in on_next_node
+        assert b"when: [boot" in on_next_node
+
+        driver.start(UUID)
+        wait_until(lambda: "the end" in console(), seconds=BOOT_SECONDS_MAX, what="the guest's script")
+        for words in ("mtu 1450", interface.mac, "192.0.2.10/24", "1 packets received"):
+            assert words in console()
+        assert driver.change_networks(UUID, only_prod)
+        assert not driver.change_networks(UUID, replace(both, revision=3)), "it runs"
