@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.capacity import admission
 from fleet.ledger.records import decisions, group_turns, namespaces
-from fleet.model.errors import GroupInProgress, NameTaken
+from fleet.model.errors import Forbidden, GroupInProgress, NameTaken
 from fleet.model.instance_group import GroupRequest
 from fleet.placement.formats.record import encode_decision
 from fleet.services.access.authentication import Caller
@@ -16,9 +16,11 @@ from fleet.services.operations import create_group as service
 from fleet.services.operations.create_group import create_group
 from fleet.services.scheduling import group_candidates, group_search
 from fleet.services.tasks import loss_report
-from tests.support import error_injection, fleet_setup, placement_setup
+from tests.support import error_injection, fleet_setup, network_setup, placement_setup
 from tests.support.api_client import client_for
 from tests.support.fleet_setup import NAMESPACE, charged_to, execute, rows
+from tests.support.pooled_fleet import SIZE, PooledFleet
+from tests.support.quota_setup import set_quota
 
 KEY = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
 
@@ -68,7 +70,7 @@ def assert_replays(db, group, over_limit=()):
 
 
 @pytest.mark.parametrize(
-    ("racks", "count", "apart"), [("a", 1, ""), ("aab", 12, ""), ("a" * 20, 9, ""), ("aab", 2, "rack")]
+    ("racks", "count", "apart"), [("a", 1, ""), ("aab", 12, ""), ("a" * 20, 9, ""), ("abc" * 9, 3, "rack")]
 )
 def test_members_are_ordinary_creates_whose_decisions_replay(db, racks, count, apart):
     woken = []
@@ -129,6 +131,7 @@ def test_apart_holds_in_racks_of_any_size_and_for_later_members(db, monkeypatch,
     refusal = create(ctx, 4, "rack")
     assert (refusal.code, refusal.extra["fits"], refusal.extra["exact"]) == ("affinity_unsatisfied", 3, True)
     assert "Keep the members apart by node instead of by rack." in advice(refusal)
+    assert "placement_rules" not in str(advice(refusal))
     assert advice(refusal)[-1].endswith("with a rack of its own.")
 
     first = create(ctx, 2, "rack")
@@ -156,6 +159,65 @@ def test_hard_claim_limits_the_count(db):
     assert (refusal.code, refusal.extra["fits"]) == ("claim_exceeded", 3)
     assert advice(refusal) == ["Ask for 3 instances instead of 5.", "Grow the namespace's claim from 3 to 5 vCPUs."]
     assert len(create(ctx, 3).members) == 3
+
+
+def test_quota_limits_the_count(db):
+    ctx = fleet(db)
+    set_quota(db, instances=2)
+
+    refusal = create(ctx, 5)
+
+    assert (refusal.code, refusal.extra["fits"]) == ("quota_exceeded", 2)
+    assert "from 2 to 5" in advice(refusal)[1]
+    assert len(create(ctx, 2).members) == 2
+
+
+@pytest.mark.parametrize("networks", [[], ["prod"]])
+def test_range_limits_the_count_and_each_member_gets_an_address(db, networks):
+    ctx = placement_setup.context(db)
+    network_setup.host(ctx, "a", "lan")
+    network_setup.define(ctx, **network_setup.THREE)
+    post = tenant(ctx)
+
+    for dry_run in (True, False):
+        problem = post(body(5, networks=networks) | {"dry_run": dry_run}, 507)
+        assert (problem["code"], problem["fits"], problem["exact"]) == ("range_full", 3, True)
+        assert problem["remedies"][1]["text"] == "Widen the range of network prod from 3 to 5 addresses."
+
+    group = create(ctx, 3, networks=networks)
+    assert [network_setup.address_of(ctx, member) for member in group.members] == [f"192.0.2.1{n}" for n in range(3)]
+    assert_replays(db, group)
+
+
+def test_members_beyond_a_range_go_to_nodes_with_another_default_network(db):
+    ctx = placement_setup.context(db, placement_strategy="spread")
+    network_setup.host(ctx, "a", "lan")
+    network_setup.host(ctx, "b", "other")
+    network_setup.define(ctx, **network_setup.THREE)
+
+    assert [member.node for member in create(ctx, 10).members].count("a") == 3
+
+
+def test_network_that_is_restricted_meanwhile_gets_no_member(db):
+    ctx = placement_setup.context(db)
+    namespaces.ensure(db, "other")
+    network_setup.host(ctx, "a", "open", "lan")
+    admin = placement_setup.process(db)
+    overtaken = placement_setup.overtaken(ctx, lambda: network_setup.define(admin, namespaces=["other"]))
+
+    with pytest.raises(Forbidden):
+        create(overtaken, 2, networks=["lan"])
+    assert not charged_to(db)
+
+
+def test_members_with_disks_in_a_pool_get_their_guests(db, tmp_path):
+    site = PooledFleet(db, tmp_path)
+    member = SIZE | {"pool": "bulk"}
+
+    assert site.call("POST", "/instances/batch", 507, instance=member, count=4)["fits"] == 3
+    answer = site.call("POST", "/instances/batch", instance=member, count=3)
+
+    assert [site.charged(made["uuid"]) for made in answer["instances"]] == [(0, 30)] * 3
 
 
 def test_advisory_claim_warns_once_with_the_final_use(db):

@@ -18,7 +18,7 @@ from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
-from fleet.api.schemas import ResponseModel, json_response
+from fleet.api.schemas import ResponseModel, ShownState, json_response
 from fleet.ledger.records.group_turns import TURN_SECONDS
 from fleet.model.errors import GroupInProgress
 from fleet.model.instance_group import GroupRequest
@@ -43,7 +43,7 @@ class MemberAnswer(ResponseModel):
     node: str | None = None
     decision_id: str | None = None
     operation_id: str | None = None
-    state: str | None = None
+    state: ShownState | None = None
 
 
 class GroupAnswer(ResponseModel):

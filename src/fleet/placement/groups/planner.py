@@ -2,12 +2,12 @@
 
 | what limits the group                     | can an early choice cost a later member its room?   |
 |-------------------------------------------|-----------------------------------------------------|
-| the nodes, `apart`, a quota or a claim    | no: the members are equal                           |
+| nodes, `apart`, a quota, claim or range   | no: the members are equal                           |
 | a shared storage or pool                  | yes, so a second pass follows `SharedRoom.order`    |
 | other rules on instances, `SURVIVE=node`  | yes, and the plan says that it is not exact         |
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Final, NamedTuple, Protocol, Self, runtime_checkable
@@ -15,8 +15,10 @@ from typing import Final, NamedTuple, Protocol, Self, runtime_checkable
 import numpy as np
 
 from fleet.model.admission import Stage
+from fleet.model.cluster_network import RangeRoom
 from fleet.model.decision import Decision
 from fleet.model.neighbour_rules import NeighbourRules
+from fleet.model.node import Offer
 from fleet.model.payer import Bill, Denial
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import Resource, Rule, leaves
@@ -33,9 +35,10 @@ from fleet.placement.groups.shared_room import SharedRoom
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import decide_on
-from fleet.placement.query import avoiding
+from fleet.placement.query import PlacementQuery, avoiding
 from fleet.placement.rules import RuleScope, satisfying, tag_searches
 from fleet.placement.seeded_random import SEED_MAX
+from fleet.placement.stages import failure_reserve
 
 
 class Obstacle(NamedTuple):
@@ -68,6 +71,15 @@ class Group:
     uuids: Sequence[str]
     apart: Rule | None = None  # one of the request's rules; it holds even if the cluster only prefers rules
     is_late: Callable[[], bool] = lambda: False
+    # The fullest range from which a member takes an address. It can depend on the default network of the node.
+    range_on: Callable[[PlacementRequest, Offer | None], RangeRoom | None] = lambda _request, _offer: None
+
+    def short_ranges(self) -> dict[Offer | None, RangeRoom]:
+        """Return the ranges that cannot serve all members, by the offer of the node."""
+        offers = self.scenario.frame.nodes.coded("offer")
+        without_worker = [] if offers.has_value().all() else [None]
+        rooms = {offer: self.range_on(self.scenario.request, offer) for offer in (*offers.values, *without_worker)}
+        return {offer: room for offer, room in rooms.items() if room and room.free < len(self.uuids)}
 
     def after(self, edits: Iterable[Edit]) -> Self:
         return replace(self, scenario=self.scenario.after(edits))
@@ -103,8 +115,9 @@ class Together(Scenario):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupPlan:
     members: Sequence[Member]  # those that fit
-    obstacle: Decision | Denial | Obstacle | None = None  # of the next member
+    obstacle: Decision | Denial | RangeRoom | Obstacle | None = None  # of the next member
     is_exact: bool = True  # no plan has more members
+    warnings: Sequence[str] = ()  # of `SURVIVE=node`
 
 
 def plan_group(group: Group) -> GroupPlan:
@@ -121,6 +134,9 @@ def plan_on_nodes(group: Group) -> GroupPlan:
     if not plan.members:  # members that require each other might still fit together
         is_by_rule = isinstance(plan.obstacle, Decision) and str(plan.obstacle.code).startswith("affinity_")
         return replace(plan, is_exact=is_simple or not is_by_rule)
+    is_coupled = room.is_tight or (group.apart is not None and group.apart.within is not None)
+    if is_coupled and _ranges_differ(group):
+        is_simple = False
     if is_simple and not room.is_tight:
         return plan
     # With a fixed seed, a request for as many members as this pass reports finds them again.
@@ -160,11 +176,33 @@ def _is_simple(group: Group) -> bool:
     affinity = request.affinity_spec
     if frame.config.survive == "node" or (affinity and (affinity.require_with or affinity.require_without)):
         return False
-    own_rules = tuple(rule for rule in request.placement_rules if rule != group.apart)
+    return not _has_other_rules(group)
+
+
+def _has_other_rules(group: Group) -> bool:
+    own_rules = tuple(rule for rule in group.scenario.request.placement_rules if rule != group.apart)
     if any(rule.resource is Resource.VIRTUAL_MACHINE for rule in leaves(own_rules)):
-        return False
+        return True
     # Two members together can break an `any_of` of another instance.
-    return not any(other.rules and _has_alternatives(other.rules) for other in frame.instances.values())
+    return any(other.rules and _has_alternatives(other.rules) for other in group.scenario.frame.instances.values())
+
+
+def _ranges_differ(group: Group) -> bool:
+    """Whether the choice of a node decides if a member takes one of the last addresses."""
+    short = group.short_ranges()
+    return bool(short) and len({short.get(node.offer) for node in group.scenario.frame.nodes.attributes}) > 1
+
+
+def _can_share_ranking(group: Group) -> bool:
+    """Whether no member changes what the rules and the failure reserve say about nodes outside its own rack."""
+    request = group.scenario.request
+    frame = group.scenario.frame
+    if request.affinity_spec or _has_other_rules(group):
+        return False
+    if frame.config.survive == "none":
+        return True
+    taken = failure_reserve.increase(PlacementQuery.of(request, frame), frame).as_dict()
+    return all(len(group.uuids) * taken[name] <= left for name, left in failure_reserve.headroom(frame).items())
 
 
 def _has_alternatives(rules: NeighbourRules) -> bool:
@@ -185,8 +223,9 @@ class _Pass:
         self._has_neighbours = has_neighbours(scenario.request, scenario.frame)
         survives = scenario.frame.config.survive == "node"
         self._forecast = scenario.survival if survives and isinstance(scenario.survival, Forecast) else None
-        # As in a batch of creates, one ranking serves while a member changes nothing but its own node.
-        self._shares_ranking = not (self._has_neighbours or survives or room.is_tight)
+        self._ranges = group.short_ranges()
+        self._addresses: Counter[RangeRoom] = Counter()
+        self._shares_ranking = not (self._forecast or self._ranges or room.is_tight) and _can_share_ranking(group)
 
     def run(self) -> GroupPlan:
         count = len(self._group.uuids)
@@ -201,7 +240,7 @@ class _Pass:
                 self._add(member)
         return GroupPlan(members=self._members, obstacle=LATE, is_exact=False)
 
-    def _next_member(self) -> Member | Decision | Obstacle:
+    def _next_member(self) -> Member | Decision | RangeRoom | Obstacle:
         closed = self._closed_by_members()
         anywhere = self._decide(self._request, closed)
         while self._order and isinstance(anywhere, Member):
@@ -212,18 +251,22 @@ class _Pass:
             self._order.popleft()
         return anywhere
 
-    def _decide(self, request: PlacementRequest, closed: Mask) -> Member | Decision | Obstacle:
+    def _decide(self, request: PlacementRequest, closed: Mask) -> Member | Decision | RangeRoom | Obstacle:
         frame = self._frame
         seed = (self._group.scenario.seed + len(self._members)) % SEED_MAX
-        obstacle = None
+        obstacle: RangeRoom | Obstacle | None = None
         while not self._group.is_late():
             decision = decide_on(request, frame, seed)
             if decision.refused:
                 return obstacle or decision
             at = best_node(decision, self._failing)
+            addresses = self._range_of(at)
             if closed[at]:
                 obstacle = _AMONG_MEMBERS
                 avoided = closed
+            elif addresses is not None and self._addresses[addresses] >= addresses.free:
+                obstacle = addresses
+                avoided = frame.mask([node for node in range(len(frame)) if self._range_of(node) == addresses])
             elif frame.unsized[at]:
                 obstacle = _UNSIZED
                 avoided = frame.unsized
@@ -238,6 +281,9 @@ class _Pass:
                 avoided = frame.mask(at)
             request = avoiding(request, frame, set(names_of(frame, avoided)))
         return LATE
+
+    def _range_of(self, at: int) -> RangeRoom | None:
+        return self._ranges.get(self._frame.nodes.attributes[at].offer)
 
     def _closed_by_members(self) -> Mask:
         """Return where a member would break a rule among the members, although its own stages may allow it."""
@@ -261,9 +307,14 @@ class _Pass:
         if not self._shares_ranking:
             return []
         choice = choose(first.decision, failing=self._failing)
-        nodes = choice.nodes[1 : takeable(first.decision, choice) + 1]
+        nodes = choice.nodes[: takeable(first.decision, choice) + 1]
+        nodes = nodes[~(self._frame.unsized | self._closed_by_members())[nodes]]
+        apart = self._group.apart
+        if apart is not None and apart.within is not None:
+            _, firsts = np.unique(self._frame.nodes.labelled(apart.within).codes[nodes], return_index=True)
+            nodes = nodes[np.sort(firsts)]
         lost_mb = stocks.lost_memory(self._frame, self._request.resource_needs)
-        return [first._replace(at=at, lost_mb=int(lost_mb[at])) for at in nodes[~self._frame.unsized[nodes]].tolist()]
+        return [first._replace(at=at, lost_mb=int(lost_mb[at])) for at in nodes[1:].tolist()]
 
     def _add(self, member: Member) -> None:
         request = self._request
@@ -274,5 +325,8 @@ class _Pass:
             frame = frame.with_instances(InstanceIndex([*frame.instances.values(), record]))
         if self._forecast:
             self._forecast = self._forecast.with_placed(member.decision, member.at)
+        addresses = self._range_of(member.at)
+        if addresses is not None:
+            self._addresses[addresses] += 1
         self._frame = frame
         self._members.append(member)

@@ -8,14 +8,17 @@ from typing import Final
 
 import numpy as np
 
+from fleet.model.cluster_network import RangeRoom
 from fleet.model.decision import Decision
 from fleet.model.instance_group import NODE
+from fleet.model.node import Offer
 from fleet.model.payer import Denial
+from fleet.model.request import PlacementRequest
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.placement.explain import payer_edits, what_if
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.counterfactuals import OBSTACLES_MAX, REMEDIES_MAX, Remedy
-from fleet.placement.explain.edits import Edit, amount_of, change_of, in_whole_pages, lowering
+from fleet.placement.explain.edits import Edit, amount_of, change_of, in_whole_pages, lowering, updated
 from fleet.placement.explain.explanation import cheapest, counted
 from fleet.placement.explain.new_nodes import registration
 from fleet.placement.explain.relaxations import Relaxations
@@ -40,6 +43,8 @@ def remedies(group: Group, plan: GroupPlan) -> list[Remedy]:
     has_only_payer_to_pass = isinstance(obstacle, Denial) and plan_on_nodes(group).obstacle is None
     if has_only_payer_to_pass:
         found += list(_verified(group, [])) or _new_nodes(group, plan)
+    elif isinstance(obstacle, RangeRoom):
+        found += _wider_range(group, obstacle, len(group.uuids) - fits)
     else:
         found += chain(_less_apart(group), _relaxed(group, plan), _new_nodes(group, plan))
     found += _smaller(group)
@@ -66,6 +71,18 @@ def _verified(group: Group, edits: Sequence[Edit]) -> Iterator[Remedy]:
         further = payer_edits.by_operator(together, None, denial)
         together = together.after(further)
         edits = [*edits, *further]
+
+
+def _wider_range(group: Group, full: RangeRoom, missing: int) -> Iterator[Remedy]:
+    def range_on(request: PlacementRequest, offer: Offer | None) -> RangeRoom | None:
+        room = group.range_on(request, offer)
+        return full._replace(total=full.total + missing) if room == full else room
+
+    if len(group.scenario.request.networks) <= 1:  # otherwise the second fullest range may refuse
+        wider = full.total + missing
+        text = f"widen the range of network {full.network} from {full.total} to {wider} addresses"
+        edit = Edit(text, [{"action": "widen-range", **change_of("addresses_total", full.total, wider)}])
+        yield from _verified(replace(group, range_on=range_on), [edit])
 
 
 def _less_apart(group: Group) -> list[Remedy]:
@@ -95,7 +112,9 @@ def _relaxed(group: Group, plan: GroupPlan) -> Iterator[Remedy]:
     for relaxation in islice(helping, RELAXATIONS_TRIED_MAX):
         at = cheapest(trace.frame, options.would_fit(relaxation), np.zeros(len(trace.frame)) + relaxation.cost)
         edit = relaxation.edit if isinstance(relaxation.edit, Edit) else relaxation.edit(at, options.names[at])
-        if edit.lowers is None:
+        # The caller has not written the rule of `apart`, so only `_less_apart` advises on it.
+        keeps_apart = group.apart in (None, *updated(group.scenario.request, edit.fields).placement_rules)
+        if edit.lowers is None and keeps_apart:
             yield from _verified(group, [edit])
 
 

@@ -71,7 +71,7 @@ class SharedRoom:
         """Of the tight nodes."""
         if not self.is_tight:
             return {}
-        depths = {}
+        depths: dict[int, int] = {}
         left = self._tight
         for members in range(1, self._count):
             fitting = self._fitting_after(members)

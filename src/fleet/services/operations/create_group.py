@@ -3,7 +3,7 @@
 | step                         | if it fails                                                          |
 |------------------------------|----------------------------------------------------------------------|
 | take the namespace's turn    | `GroupInProgress`; the route tries again                             |
-| plan on a fresh view         | a `Refusal` that says how many would fit                             |
+| plan                         | plan on a fresh view; then a `Refusal` that says how many would fit  |
 | admit all members            | nothing is written; plan again, while time and rounds are left       |
 | wake the workers             | the sweeper wakes them                                               |
 
@@ -21,15 +21,20 @@ from fleet.ledger.apply import apply_all
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import group_turns, instance_names, namespaces
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.errors import DatabaseUnavailable, GroupInProgress, NoSuch
+from fleet.model.cluster_network import RangeRoom
+from fleet.model.errors import DatabaseUnavailable, GroupInProgress, NetworksChanged, NoSuch, RangeFull
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.instance_group import GroupRequest
+from fleet.model.network_access import networks_on
+from fleet.model.node import Offer
+from fleet.model.request import PlacementRequest
 from fleet.placement.explain.explanation import abbreviate
 from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.groups.planner import Group, Together
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.operations.new_instance import Created, Creation, finish, prepare, replayed, with_image
+from fleet.services.operations import joining
+from fleet.services.operations.new_instance import Created, Creation, finish, prepare, replayed, with_ids, with_image
 from fleet.services.scheduling import (
     group_search,
     misspellings,
@@ -43,7 +48,7 @@ from fleet.services.scheduling.attempt import Attempt
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.group_candidates import candidates_of
 from fleet.services.scheduling.place import Placed, Refusal
-from fleet.services.scheduling.survival_proof import PLANNING_SECONDS, Proven
+from fleet.services.scheduling.survival_proof import PLANNING_SECONDS
 
 ROUNDS_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.02  # at most, times the number of failed rounds
@@ -84,22 +89,25 @@ def create_group(
 
 def preview_group(ctx: Context, namespace: str, request: GroupRequest) -> GroupPreview | Refusal:
     began = ctx.elapsed()
+    ctx.configuration.follow_networks()
     creations = _creations(ctx, namespace, request)
     warnings = _name_warnings(ctx, namespace, request)
     placement = creations[0].applicant.request
-    group = _group(ctx, request, creations, scenario_now(ctx, placement), began)
+    group = _with_ranges(ctx, _group(ctx, request, creations, scenario_now(ctx, placement), began))
     plan = group_search.search(ctx, group, began)
     if plan.obstacle is not None:
         return group_search.refusal_of(ctx, group, plan)
     frame = group.scenario.frame
+    for offer in {frame.nodes.attributes[member.at].offer for member in plan.members}:
+        foreseen = joining.foreseen_refusal(ctx, namespace, placement, offer)
+        if foreseen is not None:
+            raise foreseen
     warnings += _request_warnings(ctx, namespace, request)
     warnings += misspellings.image_warnings(ctx, placement, frame.nodes)
     warnings += over_claim.foreseen_warnings(ctx, namespace, Together.of(group.scenario, plan.members).bill(None))
     for member in plan.members:
         warnings += nothing_to_boot.warnings(placement, frame.nodes.attributes[member.at])
-    if frame.config.survive == "node":
-        proven = group_search.forecast(ctx, group, plan.members, began)
-        warnings += survival_proof.warnings_of(proven.events) if isinstance(proven, Proven) else ()
+    warnings += plan.warnings
     return GroupPreview([frame.nodes.names[member.at] for member in plan.members], list(dict.fromkeys(warnings)))
 
 
@@ -119,15 +127,26 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
     began = ctx.elapsed()
     ctx.fault("api_before_decide")
     for failed_rounds in range(ROUNDS_MAX):
-        # Each round repeats the checks, which name the cause if a name was taken or a snapshot deleted meanwhile.
+        # The first round hopes for the best: it uses cached figures, and leaves ranges and the proof to the admission.
+        is_first = failed_rounds == 0
+        if not is_first:
+            ctx.configuration.follow_networks()
+        # These checks name the cause if a name was taken or a snapshot deleted meanwhile.
         creations = _creations(ctx, namespace, request)
         warnings = _name_warnings(ctx, namespace, request)
         placement = creations[0].applicant.request
-        now = ctx.elapsed()
-        view = ctx.neighbours.around(ctx.views.view(fresh_since=now, needs=placement.needs), placement, fresh_since=now)
+        fresh_since = None if is_first else ctx.elapsed()
+        view = ctx.views.view(fresh_since=fresh_since, needs=placement.needs)
+        view = ctx.neighbours.around(view, placement, fresh_since=fresh_since)
         frame = ctx.views.with_mix(view.cluster.frame, [placement.strategy])
         group = _group(ctx, request, creations, scenario_on(ctx, placement, frame, ctx.seed()), began)
-        plan = group_search.search(ctx, group, began)
+        if is_first:
+            plan = group_search.unproven_plan(group)
+        else:
+            group = _with_ranges(ctx, group)
+            plan = group_search.search(ctx, group, began)
+        if plan.obstacle is not None and is_first:
+            continue
         if plan.obstacle is not None:
             refusal = group_search.refusal_of(ctx, group, plan)
             placed_event.log_refused(creations[0].uuid, namespace, refusal)
@@ -157,10 +176,8 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
 
 def _creations(ctx: Context, namespace: str, request: GroupRequest) -> list[Creation]:
     member, image = with_image(ctx, namespace, request.member())
-    return [
-        prepare(ctx, namespace, member.model_copy(update={"name": name}), image, is_name_checked=True)
-        for name in request.names
-    ]
+    checked = prepare(ctx, namespace, member, image, is_name_checked=True).instance.request
+    return [with_ids(ctx, namespace, checked.model_copy(update={"name": name}), image) for name in request.names]
 
 
 def _group(ctx: Context, request: GroupRequest, creations: Sequence[Creation], one: Scenario, began: float) -> Group:
@@ -172,6 +189,18 @@ def _group(ctx: Context, request: GroupRequest, creations: Sequence[Creation], o
     )
 
 
+def _with_ranges(ctx: Context, group: Group) -> Group:
+    rooms: dict[tuple[str, ...], RangeRoom | None] = {}  # by networks; each costs a read of all their addresses
+
+    def range_on(request: PlacementRequest, offer: Offer | None) -> RangeRoom | None:
+        networks = tuple(networks_on(request, offer))
+        if networks not in rooms:
+            rooms[networks] = joining.room(ctx, request, offer)
+        return rooms[networks]
+
+    return replace(group, range_on=range_on)
+
+
 def _without_demand_guard(plan: Plan) -> Plan:
     """The load target only orders the nodes, which the plan has done. It must not roll back a whole group."""
     assert plan.guards is not None
@@ -180,9 +209,12 @@ def _without_demand_guard(plan: Plan) -> Plan:
 
 def _admit(ctx: Context, candidates: Sequence[Candidate], plans: Sequence[Plan], began: float) -> list[Attempt]:
     """Return an attempt for each member, or none."""
-    if candidates[0].decided.frame.config.survive == "node":
-        return survival_proof.apply_all_with_proof(ctx, candidates, plans, began)
-    return [Attempt(outcome) for outcome in apply_all(ctx.database, plans)]
+    try:
+        if candidates[0].decided.frame.config.survive == "node":
+            return survival_proof.apply_all_with_proof(ctx, candidates, plans, began)
+        return [Attempt(outcome) for outcome in apply_all(ctx.database, plans)]
+    except (RangeFull, NetworksChanged):
+        return []
 
 
 def _name_warnings(ctx: Context, namespace: str, request: GroupRequest) -> list[str]:

@@ -160,6 +160,20 @@ def prepare(
     # The ledger checks the name under a lock, but a full fleet would refuse before that.
     if request.unique_name and not is_name_checked:
         instance_names.require_free(ctx.database, namespace, request.name)
+    return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, **further)
+
+
+def with_ids(
+    ctx: Context,
+    namespace: str,
+    request: InstanceRequest,
+    image: Image | None,
+    keyed: Keyed | None = None,
+    *,
+    shakenfist_request: Mapping[str, Any] | None = None,
+    **further: Any,
+) -> Creation:
+    """The request must have passed `prepare`."""
     uuid = ctx.new_uuid()
     instance = NewInstance(
         uuid=uuid,

@@ -31,15 +31,17 @@ def candidates_of(
     unseen: list[AddCharge] = []
     replay_bytes = 0
     ranking: Decided | None = None
+    places: dict[int, int] = {}  # of the nodes in that ranking
     for number, (applicant, member) in enumerate(zip(applicants, members, strict=True)):
-        place = len(unseen)
         is_shared = number > 0 and member.decision is members[number - 1].decision
-        if ranking is None or not is_shared or ranking.choice.nodes[place : place + 1].tolist() != [member.at]:
+        place = places.get(member.at) if is_shared else None
+        if ranking is None or place is None:
             view = _with_charges(view, unseen)
             unseen = []
             if is_among_neighbours:
                 view = view.among(InstanceIndex(neighbours))
             ranking = _decide(ctx, view, applicant, member)
+            places = {at: place for place, at in enumerate(ranking.choice.nodes.tolist())}
             decided = ranking
         else:
             decided = replace(ranking.for_equal(applicant), choice=ranking.choice.after_taken(place))

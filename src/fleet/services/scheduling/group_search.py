@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from fleet.model.cluster_network import RangeRoom
 from fleet.model.decision import Decision
 from fleet.model.instance_group import shortfall_text
 from fleet.model.payer import Denial
@@ -18,19 +19,24 @@ from fleet.services.scheduling.walk_events import no_capacity
 REMEDY_SECONDS: Final = 2.0
 
 
+def unproven_plan(group: Group) -> GroupPlan:
+    return plan_group(replace(group, scenario=replace(group.scenario, survival=None)))
+
+
 def search(ctx: Context, group: Group, began: float) -> GroupPlan:
     """Under `SURVIVE=node`, each member gets a proof of its own only if the one for all of them fails."""
-    plan = plan_group(replace(group, scenario=replace(group.scenario, survival=None)))
+    plan = unproven_plan(group)
     if group.scenario.frame.config.survive == "none" or not plan.members:
         return plan
-    if isinstance(forecast(ctx, group, plan.members, began), Proven):
-        return plan
+    proven = _forecast(ctx, group, plan.members, began)
+    if isinstance(proven, Proven):
+        return replace(plan, warnings=survival_proof.warnings_of(proven.events))
     plan = plan_group(group)
     # Admission proves all members at once, and that proof may miss what the single ones have found.
     while plan.members:
-        proven = forecast(ctx, group, plan.members, began)
+        proven = _forecast(ctx, group, plan.members, began)
         if isinstance(proven, Proven):
-            break
+            return replace(plan, warnings=survival_proof.warnings_of(proven.events))
         if proven is Unproven.LATE:
             return replace(plan, obstacle=LATE, is_exact=False)
         veto = proven.veto
@@ -39,7 +45,7 @@ def search(ctx: Context, group: Group, began: float) -> GroupPlan:
     return plan
 
 
-def forecast(ctx: Context, group: Group, members: Sequence[Member], began: float) -> Proven | Unproven:
+def _forecast(ctx: Context, group: Group, members: Sequence[Member], began: float) -> Proven | Unproven:
     """Make the proof of an admission, but on the guests for which no admission waits."""
     request = group.scenario.request
     frame = group.scenario.frame
@@ -61,6 +67,9 @@ def refusal_of(ctx: Context, group: Group, plan: GroupPlan) -> Refusal:
     elif isinstance(obstacle, Denial):
         code, detail, extra = no_capacity(obstacle.stage, obstacle.figures)
         refusal = Refusal(code, detail, stage="capacity_guard", transient=True, extra=extra)
+    elif isinstance(obstacle, RangeRoom):
+        full = obstacle.refusal()
+        refusal = Refusal(full.code, full.detail, stage="addresses", transient=True, extra=full.extra)
     else:
         refusal = Refusal(obstacle.code, obstacle.detail, stage=obstacle.stage, transient=True)
     if obstacle is LATE or refusal.code in {"invalid_request", "unknown_image", "node_not_found"}:

@@ -28,11 +28,8 @@ def warnings(figures: Iterable[DimensionFigure]) -> tuple[str, ...]:
 
 def without_superseded(of_members: Sequence[str]) -> list[str]:
     """Each member of a group warns with the use up to itself. Keep only the last of these warnings."""
-    superseded = [warning for warning in of_members if warning.startswith(_OPENING)][:-1]
-    kept = list(of_members)
-    for warning in superseded:
-        kept.remove(warning)
-    return kept
+    of_claim = [warning for warning in of_members if warning.startswith(_OPENING)]
+    return [warning for warning in of_members if warning not in of_claim] + of_claim[-1:]
 
 
 def foreseen_warnings(ctx: Context, namespace: str, bill: Bill) -> tuple[str, ...]:

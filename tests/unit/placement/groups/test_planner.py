@@ -125,6 +125,16 @@ def test_members_share_a_ranking_in_a_large_fleet():
     assert len({member.at for member in plan.members}) == 10
 
 
+@pytest.mark.parametrize("matching", ["enforced", "preferred"])
+def test_shared_ranking_takes_each_rack_once(matching):
+    nodes = [a_node(name=f"n{number}", labels={"rack": str(number % 7)}) for number in range(100)]
+
+    plan = planned(nodes, 8, "rack", config={"AFFINITY_MATCHING": matching})
+
+    assert sorted(member.at % 7 for member in plan.members) == list(range(7))
+    assert len({member.decision for member in plan.members}) < 7
+
+
 def test_search_ends_when_it_is_late():
     looks = iter(range(100))
     plan = planned([a_node()], 20, is_late=lambda: next(looks) > 5)
