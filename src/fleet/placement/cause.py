@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from fleet.model import custom_resources, storage_pools
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.labels import selector_text
+from fleet.model.network_access import may_join
 from fleet.model.rate_limits import unlimitable, user_network_problem
 from fleet.model.request import Reason
 from fleet.model.resources import DIMENSIONS, amount_text
@@ -47,7 +48,8 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
     if query.request.networks and frame.nodes.offers and not query.is_fork:
         known = sorted({name for offer in frame.nodes.offers for name in offer.networks})
         if unknown := [name for name in query.request.networks if name not in known]:
-            problem = f"no node has a network called {abbreviate(unknown)}; there is: {', '.join(known) or 'none'}"
+            choices = ", ".join(_joinable(query, frame, known)) or "none"
+            problem = f"no node has a network called {abbreviate(unknown)}; there is: {choices}"
             return Cause("invalid_request", "networks", sentence=f"networks: {problem}")
         for name in query.request.fixed_addresses:
             if all(name in offer.user_networks for offer in frame.nodes.offers if name in offer.networks):
@@ -70,6 +72,14 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
     if query.gpus.count:
         return Cause("no_gpu_nodes", sentence="gpu workloads require a registered gpu node: no node is registered")
     return Cause("no_nodes", sentence="placement requires registered nodes: no node is registered")
+
+
+def _joinable(query: PlacementQuery, frame: FleetColumns, node_networks: list[str]) -> list[str]:
+    """Call each by the name of its cluster network, if it has one."""
+    networks = frame.config.networks
+    closed = {name for offer in frame.nodes.offers for name in offer.closed_networks}
+    names = [name for name in node_networks if may_join(networks, query.namespace, name, closed)]
+    return sorted(networks[name].name if name in networks else name for name in names)
 
 
 def undeclared_resource(query: PlacementQuery, frame: FleetColumns) -> str | None:

@@ -227,6 +227,8 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
     offered = {
         "networks": ["lan"],
         "user_networks": [],
+        "closed_networks": [],
+        "absent_default": [],
         "machines": [],
         "cpu_models": [],
         "features": [],

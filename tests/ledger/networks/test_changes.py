@@ -7,7 +7,7 @@ from fleet.ledger.networks import allocation, changes, members, records
 from fleet.model.errors import Conflict
 from tests.support import fleet_setup
 from tests.support.network_setup import PROD, THREE, address_of, define, host, remove, report
-from tests.support.placement_setup import context, created
+from tests.support.placement_setup import context, create, created
 
 
 @pytest.fixture
@@ -87,3 +87,15 @@ def test_each_name_means_one_network(db, ctx):
         with pytest.raises(Conflict):
             define(ctx, on=on, name=name)
     assert list(records.load(db)) == ["lan"]
+
+
+def test_reported_address_follows_its_lease_to_another_guest(ctx):
+    former = created(ctx)
+    present = created(ctx)
+    define(ctx, **THREE | {"range": "192.0.2.10-192.0.2.10"})
+    report(ctx, former, addresses=("192.0.2.10",))
+    report(ctx, former)
+    report(ctx, present, addresses=("192.0.2.10",))
+    remove(ctx, former)
+
+    assert create(ctx).code == "range_full"

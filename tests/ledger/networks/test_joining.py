@@ -130,3 +130,9 @@ def test_no_move_takes_a_guest_off_or_onto_a_restricted_network(db, ctx, reason,
     assert destinations(ctx, guest, reason) == {"same", "both"}
     assert (networks_sent(ctx, guest, "other"), networks_sent(ctx, guest, "both")) == ([], ["lan"])
     assert moved_networks.of_new_domain(db, stored(ctx, guest), "both") == ("lan",)
+
+
+def test_misspelled_network_lists_those_that_the_namespace_may_join(ctx):
+    define(ctx)
+
+    assert create(ctx, networks=["pord"]).detail.endswith("there is: prod")

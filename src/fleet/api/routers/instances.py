@@ -90,7 +90,7 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
 
 def require_right_to_addresses(caller: Caller, body: InstanceRequest) -> None:
     if body.fixed_addresses and not caller.is_admin:
-        raise Forbidden("only the admin can name addresses, because all namespaces share the networks")
+        raise Forbidden("only the admin can name addresses, because namespaces can share a network")
 
 
 def refusal_response(

@@ -39,7 +39,9 @@ PAGE = Sql(f"""
             i.node_id IN :by_default)
     ORDER BY i.uuid LIMIT :limit
 """)
-ONE = Sql(f"SELECT {_COLUMNS} FROM instances i WHERE i.uuid = :uuid AND i.node_id = :node_id AND i.state <> 'deleted'")
+ONE = Sql(
+    f"SELECT {_COLUMNS} FROM instances i WHERE i.uuid = :uuid [AND i.node_id = :node_id] AND i.state <> 'deleted'"
+)
 OFFERS = Sql("""
     SELECT id, JSON_EXTRACT(worker, '$.networks') AS networks,
         JSON_EXTRACT(worker, '$.absent_default') AS absent_default
@@ -82,8 +84,20 @@ def of(source: Source, network: ClusterNetwork, namespace: str | None = None, af
 
 def hold_known(conn: Connection, network: ClusterNetwork, member: Member) -> None:
     """Keep the member's addresses from other guests. If another instance has one, it is not handed out either."""
-    for address in sorted(member.addresses):
-        addresses.take(conn, member.instance_uuid, Address(network.node_network, address))
+    for text in sorted(member.addresses):
+        address = Address(network.node_network, text)
+        rival = addresses.take(conn, member.instance_uuid, address)
+        if rival is not None and _has_let_go(conn, network, rival.uuid, text):
+            addresses.DELETE.run(conn, address._asdict(), uuid=rival.uuid)
+            addresses.take(conn, member.instance_uuid, address)
+
+
+def _has_let_go(conn: Connection, network: ClusterNetwork, uuid: str, address: str) -> bool:
+    """DHCP can give the address of a stopped guest to another. Its row must not go with the former."""
+    row = ONE.first(conn, uuid=uuid, node_id=None)
+    if row is None or (row["networks"] and network.node_network not in json.loads(row["networks"])):
+        return False
+    return address not in _member(row, network).addresses
 
 
 def follow_report(db: Database, uuid: str, node_id: int) -> None:

@@ -213,9 +213,11 @@ class Relaxations:
         text = f"drop the {noun} {', '.join(request.networks)}"
         no_networks = change_of("networks", request.networks)
         if not request.fixed_addresses:
-            yield self._of_request("networks", {"networks"}, Edit(text, [no_networks], {"networks": []}))
+            yield self._of_request(
+                "networks", {"networks", "network_access"}, Edit(text, [no_networks], {"networks": []})
+            )
             return
-        stages = {"networks", "features"}
+        stages = {"networks", "network_access", "features"}
         given = request.model_dump(include={"fixed_addresses"}, exclude_defaults=True)["fixed_addresses"]
         no_addresses = change_of("fixed_addresses", given)
         addresses = Edit("drop the fixed addresses", [no_addresses], {"fixed_addresses": {}})

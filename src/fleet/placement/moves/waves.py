@@ -33,7 +33,7 @@ REFUSALS_MAX: Final = 20  # a wave that has a node stops growing after so many o
 # These stages drop a node for what it is, or for its guests' tags. Waiting for room does not help against them.
 LASTING_STAGES: Final = frozenset(
     {"arch", "backend", "cpu_features", "cpu_max_per_instance", "features", "image", "labels", "networks", "region"}
-    | {"affinity_constraints", "neighbour_rules", "placement_rules"}
+    | {"affinity_constraints", "neighbour_rules", "network_access", "placement_rules"}
 )
 
 Unit = Sequence[int]

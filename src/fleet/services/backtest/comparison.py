@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
+from fleet.ledger.networks import records
 from fleet.ledger.records import cluster_config, request_history
 from fleet.model.backtest import BacktestRequest
 from fleet.model.gpu_inventory import GpuInventory, GpuRequest, owned_units
@@ -39,7 +40,7 @@ LIFETIMES: Final = (
 
 def compare(db: Database, request: BacktestRequest, on_progress: Callable[[float], None]) -> dict[str, Any]:
     """`on_progress` gets the finished part, from 0 to 1. Nothing is written."""
-    config = cluster_config.load(db)
+    config = replace(cluster_config.load(db), networks=records.load(db))
     nodes = measured_nodes(db)
     variants = variants_of(request, config, nodes)
     window = windows.read(db, request, {node.name for node in nodes}, now_us(db))

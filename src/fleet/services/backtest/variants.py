@@ -59,7 +59,7 @@ def variants_of(request: BacktestRequest, config: ClusterConfig, nodes: Sequence
     cluster_strategy(config.placement_strategy)
     variants = [Variant(CURRENT, config, nodes)]
     settings = _settings(request)
-    changed_config = ClusterConfig.from_mapping(config.to_mapping() | settings)
+    changed_config = replace(ClusterConfig.from_mapping(config.to_mapping() | settings), networks=config.networks)
     changed_nodes = [*_kept(nodes, request.without_nodes), *_added(nodes, request.add_nodes, config)]
     if not changed_nodes:
         raise invalid("without_nodes", "no node would be left")
