@@ -69,6 +69,7 @@ class Variant:
     processes: list[psutil.Process]
     reset: Callable[[], None] = lambda: None
     bodies: Bodies = plain
+    before_turn: Callable[[], object] = lambda: None
     certificate: Path | None = None  # None: plain HTTP
     sends_keys: bool = False
     own_server: MariaDBServer | None = None  # None: the one that the variants share
@@ -274,6 +275,7 @@ def in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, 
         variant.drive(CLIENTS, WARM_SECONDS)
     for name in in_rotation(list(variants), rounds * TURNS_PER_ROUND):
         variant = variants[name]
+        variant.before_turn()
         database = variant.own_server or server
         spent = ProcessorTime([*variant.processes, psutil.Process(database.pid)])
         load = variant.drive(clients, seconds / TURNS_PER_ROUND)

@@ -26,6 +26,7 @@ import psutil
 from rich.console import Console
 
 from tests.benchmarks import (
+    address_creates,
     attach,
     ceph_guests,
     create_comparison,
@@ -94,6 +95,7 @@ NAMES = (
     "shared-storage",
     "tools-and-pools",
     "quota",
+    "addresses",
     "rbd-creates",
     "galera",
     "races",
@@ -125,6 +127,7 @@ CREATE_COMPARISONS = {
     "shared-storage": storage_creates.beside_local_disks,
     "tools-and-pools": storage_creates.other_requests,
     "quota": quota_creates.under_quota,
+    "addresses": address_creates.in_crowded_range,
     "rbd-creates": storage_creates.on_rbd,
     "galera": galera_creates.beside_single_server,
     "survive-creates": survival.creates,
