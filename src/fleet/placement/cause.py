@@ -228,6 +228,8 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
     if stage == neighbour_rules.NAME:
         at = int(candidates.argmax())
         return f"for example, it would break {neighbour_rules.figures(trace.query, frame, at)['breaks'][0]}"
+    if stage == "network_access":
+        return f"for example, {trace.steps_by_name()[stage].reason_at(int(candidates.argmax())).meaning}"
     if stage != "placement_rules":
         return ""
     return "; ".join(

@@ -2,13 +2,17 @@
 
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
+from fleet.agent.dispatch import carry_out
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import allocation, changes
 from fleet.ledger.records import addresses, namespaces
-from fleet.model.errors import AddressTaken, Conflict
+from fleet.model.errors import AddressTaken, Conflict, Forbidden
 from fleet.model.interfaces import interfaces_of
+from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import capacity, explain
@@ -16,8 +20,12 @@ from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
+from fleet.services.operations.power import change_power
+from fleet.services.operations.restore import restore_instance
+from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.wait_queue import WaitQueue
 from tests.support import fleet_setup
+from tests.support.attempts import worker_of
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.network_setup import PROD, THREE, address_of, define, end_create, host, offer, remove, stored
 from tests.support.placement_setup import ROOM, context, create, created, overtaken, process, redirected, refused
@@ -132,6 +140,27 @@ def test_fork_gets_its_own_address(ctx):
     assert address_of(ctx, fork(ctx, source.uuid, fork_request(stored(ctx, source)))) == "192.0.2.11"
 
 
+def test_copy_from_a_snapshot_joins_anew_and_a_restore_keeps_the_address(db, ctx, tmp_path):
+    ctx = replace(ctx, settings=replace(ctx.settings, snapshots_path=str(tmp_path), snapshots_reservation_gb=0))
+    hypervisor = SimulatedHypervisor(tmp_path / "a.json")
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    define(ctx, **THREE)
+    source = created(ctx, PROD, disk_gb=1)
+    carry_out(worker, source.operation_id)
+    carry_out(worker, take_snapshot(ctx, source.uuid, None, "first").operation_id)
+
+    copy = created(ctx, PROD, snapshot="first")
+    changes.update(db, "prod", {"namespaces": ["shop"]})
+    carry_out(worker, change_power(ctx, source.uuid, None, OperationKind.STOP).operation_id)
+    assert carry_out(worker, restore_instance(ctx, source.uuid, None, "first").operation_id) == "done"
+
+    assert (address_of(ctx, source), address_of(ctx, copy)) == ("192.0.2.10", "192.0.2.11")
+    with pytest.raises(Forbidden):
+        create(ctx, snapshot="first")
+    carry_out(worker, copy.operation_id)
+    assert "not open" in stored(ctx, copy).error
+
+
 def test_waiting_create_gets_its_address_when_one_is_free(ctx):
     define(ctx, **THREE | {"range": "192.0.2.10-192.0.2.10"})
     first = created(ctx)
@@ -162,6 +191,7 @@ def test_node_without_filter_gets_no_guest_until_the_filter_is_off(db, ctx):
 
     refusal = refused(create(ctx, PROD))
     assert refusal.counts == {"network_access": {"cannot_filter": 1}}
+    assert "cannot filter" in refusal.detail
     with pytest.raises(Conflict, match="cannot filter"):
         fork(ctx, source.uuid, fork_request(stored(ctx, source)))
     changes.update(db, "prod", {"filter": False})
