@@ -26,7 +26,7 @@ from fleet.model.recovery_pace import NORMAL, PACES, Pace
 from fleet.model.spelling import suggestion
 
 if TYPE_CHECKING:  # reading a configuration file must not need pydantic
-    from fleet.model.cluster_network import Networks
+    from fleet.model.cluster_network import ClusterNetwork
 
 PREFIX = "SHAKENFIST_"
 ALIASES = {
@@ -134,7 +134,7 @@ class ClusterConfig(ReservationKeys):
     # No key: whether the operator has set NODE_METRICS_MAX_AGE_SECONDS, which then wins over the pace.
     is_max_age_set: bool = field(default=False, compare=False)
     # No key either. They are here so that each decision has them, and stores them for its replay.
-    networks: "Networks" = field(default_factory=dict, hash=False)
+    networks: Mapping[str, "ClusterNetwork"] = field(default_factory=dict, hash=False)
 
     @property
     def pace(self) -> Pace:

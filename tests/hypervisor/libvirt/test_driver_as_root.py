@@ -126,6 +126,7 @@ def test_guest_on_nat_network_has_address(
     abilities = driver.abilities()
     assert abilities is not None
     assert abilities.networks == ()
+    assert abilities.absent_default == ("nat",)
     libvirt.open(uri).networkCreateXML(NETWORK)
 
     spec = DomainSpec(uuid=UUID, name="web", cpus=2, memory_mb=96, disk_gb=1, boot=put_tiny(tiny_image, folder))
@@ -141,6 +142,7 @@ def test_guest_on_nat_network_has_address(
     [address] = guest.addresses
     assert address.startswith("192.168.122.")
     assert not guest.ports
+    assert guest.networks == ("nat",)
     wait_until(
         lambda: f"has the address {address}".encode() in driver.console(UUID, 0, 100_000).content,
         seconds=BOOT_SECONDS_MAX,

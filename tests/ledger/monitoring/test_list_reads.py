@@ -30,6 +30,7 @@ CALLERS = {"admin": ADMIN, "tenant": Caller(namespace=TENANT, key="test")}
 OLD_POSITION = f"100.{INSTANCE}"
 # These have pages, but compute their answer from the whole fleet.
 REPORTS = {"/placements/capacity", "/placements/recovery", "/placements/survival", "/rules/check"}
+REPORTS |= {"/networks", "/networks/{name}/interfaces"}  # a guest's network can follow from its node
 EVENTS: dict[str, list[Any]] = {
     "cursor": [100],
     "newest_first": [False],

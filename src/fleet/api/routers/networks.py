@@ -11,7 +11,7 @@ from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
-from fleet.api.schemas import ResponseModel, Timestamp, source
+from fleet.api.schemas import ResponseModel, ShownState, Timestamp, source
 from fleet.model.body_problems import StrictModel
 from fleet.model.cluster_network import ClusterNetwork, DnsServers, Namespaces, Range, Subnet
 from fleet.model.fixed_addresses import HostAddress
@@ -51,7 +51,7 @@ class NetworkInterfaceAnswer(ResponseModel):
     instance_uuid: str
     name: str
     namespace: str
-    state: str = Field(description="`deleted` while its guest may still run on a lost node")
+    state: ShownState = Field(description="`deleted` while its guest may still run on a lost node")
     addresses: list[str] = Field(description="automatic or named; if unfiltered, also those that it reports")
     automatic: bool = source("interface.automatic")
     filtered: bool = source("interface.filtered")

@@ -13,7 +13,7 @@ from fleet.ledger.db.statements import Record, Source, Sql
 from fleet.ledger.networks import records
 from fleet.ledger.records import addresses
 from fleet.ledger.records.addresses import Address
-from fleet.ledger.records.instance_states import STATE
+from fleet.ledger.records.instance_states import SHOWN_STATE
 from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.fixed_addresses import ADDRESSES_MAX, without_prefix
 from fleet.model.guest_address import valid_addresses
@@ -23,7 +23,7 @@ from fleet.model.node import Offer
 ROWS_PER_READ: Final = 1000
 
 _COLUMNS = f"""
-    i.uuid, i.namespace, i.name, {STATE} AS state, JSON_EXTRACT(i.request, '$.networks') AS networks,
+    i.uuid, i.namespace, i.name, {SHOWN_STATE} AS state, JSON_EXTRACT(i.request, '$.networks') AS networks,
     JSON_EXTRACT(i.request, '$.fixed_addresses') AS fixed_addresses,
     JSON_EXTRACT(i.request, '$.interfaces') AS interfaces,
     JSON_EXTRACT(i.guest, '$.addresses') AS reported, JSON_EXTRACT(i.guest, '$.networks') AS present

@@ -23,25 +23,23 @@ from fleet.services.scheduling.decided import Candidate
 Request = TypeVar("Request", bound=InstanceRequest)
 
 
-def resolved(ctx: Context, namespace: str, request: Request, *, kept: Collection[str] = ()) -> Request:
-    """Return the request with the names of node networks, or raise Forbidden. The instance is on `kept` already."""
+def resolved(ctx: Context, namespace: str, request: Request) -> Request:
+    """Return the request with the names of node networks, or raise Forbidden."""
     networks = ctx.configuration().networks
     if not (request.networks or networks):
         return request
     offers = ctx.views.recent_frame().nodes.offers
     try:
-        found = _resolved(ctx, namespace, request, offers, kept)
+        found = _resolved(ctx, namespace, request, offers)
         if all(name in networks or any(name in offer.networks for offer in offers) for name in found.networks):
             return found
     except Forbidden:
         pass
     ctx.configuration.follow_networks()  # another process may just have created or opened the network
-    return _resolved(ctx, namespace, request, offers, kept)
+    return _resolved(ctx, namespace, request, offers)
 
 
-def _resolved(
-    ctx: Context, namespace: str, request: Request, offers: Collection[Offer], kept: Collection[str]
-) -> Request:
+def _resolved(ctx: Context, namespace: str, request: Request, offers: Collection[Offer]) -> Request:
     networks = ctx.configuration().networks
     if not request.networks:
         defaults = {offer.default_network for offer in offers}
@@ -50,12 +48,12 @@ def _resolved(
             raise Forbidden(f"{problem}; name another one, which `fleet network list` shows")
         return request
     aliases = {network.name: name for name, network in networks.items()}
-    names = {given: given if given in kept else aliases.get(given, given) for given in request.networks}
+    names = {given: aliases.get(given, given) for given in request.networks}
     if len(set(names.values())) < len(names):
         raise invalid("networks", "names a network twice: by its own name, and by that of its node network")
     for given, name in names.items():
         closed = [name] if any(name in offer.closed_networks for offer in offers) else []
-        if name not in kept and not may_join(networks, namespace, name, closed):
+        if not may_join(networks, namespace, name, closed):
             raise not_open(namespace, given)
     fixed = {names[given]: addresses for given, addresses in request.fixed_addresses.items()}
     return request.model_copy(update={"networks": list(names.values()), "fixed_addresses": fixed})
