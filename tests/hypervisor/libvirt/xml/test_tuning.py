@@ -62,3 +62,13 @@ def test_only_a_stopped_guest_can_trade_its_queues_for_a_user_network():
     assert "bridge" not in moved_definition(stored(), {}, NETWORKS, there)
     with pytest.raises(HypervisorError, match="stop the guest"):
         moved_definition(tuned_xml(stored(), HOST, native_io=True), {}, NETWORKS, there)
+
+
+@pytest.mark.parametrize("machine", ["q35", pytest.param("", id="without an I/O thread")])
+def test_start_limits_an_interface_that_was_added(machine):
+    spec = replace(EMPTY, request={"network_rate_mb": 1})
+    xml = domain_xml(spec, replace(HOST, machine=machine), FILES, NETWORKS[:1])
+
+    live = tuned_xml(xml.replace("</devices>", "<interface type='bridge'/></devices>"), HOST, native_io=False)
+
+    assert len(ET.fromstring(live).findall("devices/interface/bandwidth/outbound[@average='1048']")) == 2

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.network.mtu import put_mtu
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remove
-from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
+from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 
 QUEUES_MAX: Final = 8  # each has a thread in the host's kernel, and buffers in the guest
 _ON_IO_THREAD: Final = "devices/disk/driver[@iothread]"
@@ -23,12 +23,13 @@ def is_tunable(domain: ET.Element) -> bool:
 def tuned_xml(stored_xml: str, host: Host, *, native_io: bool) -> str | None:
     """None: the guest starts from its stored definition. What an operator has set there stays."""
     domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt or fleet wrote it
+    put_limits(domain)  # it may have a new device
     if not is_tunable(domain):
-        return None
+        has_limits = any(limits_in(metadata_of(domain)))
+        return ET.tostring(domain, encoding="unicode") if has_limits else None
     for disk in domain.iterfind("devices/disk/target[@bus='virtio']/.."):
         if disk.find("readonly") is None:
             tune_disk(disk, io_thread=host.has_safe_io_thread, native_io=native_io)
-    put_limits(domain)  # an operator may have added a device
     if host.qemu_user is not None:  # an unprivileged libvirtd cannot set the MTU of a tap
         for interface in domain.iterfind("devices/interface"):
             put_mtu(interface)
