@@ -414,7 +414,7 @@ def test_tenant_sees_only_its_namespace_and_is_warned_of_deleting_its_own_key(
     page.visit("namespaces")
 
     page.sees("this session")
-    assert page.texts("main h1, main h2") == [namespace, "Use", "Keys", "Events"]
+    assert page.texts("main h1, main h2") == [namespace, "Use", "Keys", "Quota", "Ceilings", "Events"]
     assert page.texts("main button") == ["Create key", "Delete"]
     page.activate("Delete")
     page.sees("You are signed in with this key")
