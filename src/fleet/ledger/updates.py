@@ -35,6 +35,7 @@ from fleet.model.errors import Conflict, NoSuch
 from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
+from fleet.model.network_access import reported_network
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
 from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
@@ -121,7 +122,7 @@ def update(
             _require_no_rebuild(conn, before)
         if any(name in LIMIT_FIELDS for name in result.changed):
             for worker in WORKERS.scalars(conn, nodes=[charge.node_id for charge in held]):
-                require_enforceable(result.after.request, json.loads(worker))
+                require_enforceable(result.after.request, json.loads(worker), reported_network(before.guest))
         if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
             if len(held) > 1:
                 problem = "the instance is being moved; change its tags, rules, labels or pin when that has ended"

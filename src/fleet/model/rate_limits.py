@@ -62,12 +62,19 @@ def user_network_problem(name: str) -> str:
     )
 
 
-def require_enforceable(request: Mapping[str, Any], worker: Mapping[str, Any] | None) -> None:
-    """Check a stored request against a worker's report. A node without one is simulated, or has no guests yet."""
+def require_enforceable(request: Mapping[str, Any], worker: Mapping[str, Any] | None, present: str = "") -> None:
+    """Check a stored request against a worker's report. A node without one is simulated, or has no guests yet.
+
+    A guest that names no network stays on its `present` one when the node gets another default.
+    """
     if worker is None:
         return
     limits = RateLimits.of(request)
-    names = unlimitable(request.get("networks", ()), worker.get("networks", ()), worker.get("user_networks", ()))
+    offered = worker.get("networks", ())
+    wanted = request.get("networks", ())
+    if not wanted and present in offered:
+        wanted = [present]
+    names = unlimitable(wanted, offered, worker.get("user_networks", ()))
     if limits.network_rate_mb and names:
         raise invalid("network_rate_mb", user_network_problem(names[0]))
     for feature in limits.features:

@@ -3,9 +3,12 @@
 import pytest
 
 from fleet.api.routers import ceilings as routes
+from fleet.ledger.apply import apply
 from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, namespaces
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.rate_limits import RateLimits
 from fleet.model.request import InstanceRequest
 from fleet.services.access.authentication import Caller
@@ -97,6 +100,18 @@ def test_rate_on_a_user_network_is_refused_on_every_way(db, admin, tenant):
         assert "nat is a `user` network" in response.json()["detail"]
     assert limits_at(tenant, path) == (0, 0, 0)
     create(tenant, networks=["lan"])
+
+
+@pytest.mark.parametrize(("present", "default", "rate"), [("nat", "lan", 0), ("lan", "nat", 5)])
+def test_rate_depends_on_the_guests_network_after_the_default_has_changed(db, admin, present, default, rate):
+    path = create(admin)
+    reported = InstanceChange(uuid=admin.get(path).json()["uuid"], guest={"networks": [present]})
+    apply(db, [Plan(changes=(reported,))])
+    node_registry.report_worker(db, "n1", WORKER | {"networks": [default, present]})
+
+    admin.patch(path, json={"network_rate_mb": 5})
+
+    assert limits_at(admin, path).network_rate_mb == rate
 
 
 def test_older_worker_gets_no_limit(db, admin):

@@ -33,9 +33,8 @@ def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
         change_limits(domain, definitions[flags], flags, limits, had_network_rate=had_network_rate)
         change_filters(lib, domain, flags, record.request)
         metadata = {**(own_metadata or any_metadata), **record_metadata(record)}
-        if (
-            metadata == own_metadata
-        ):  # each write wakes the guest watcher, which would repeat a failing one without a pause
+        # Each write wakes the guest watcher, which would repeat a failing one without a pause.
+        if metadata == own_metadata:
             continue
         write(lib, domain, metadata, flags)
         if "adopted" not in metadata:
