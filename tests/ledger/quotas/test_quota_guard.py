@@ -9,11 +9,13 @@ from fleet.ledger.records import instances
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.services.access.authentication import Caller
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.operations.fork import fork
 from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.wait_queue import WaitQueue
 from tests.support import claim_setup, fleet_setup, fork_setup, gpu_setup, placement_setup, supply_setup
+from tests.support.api_client import client_for
 from tests.support.disk_setup import ARCHIVE, DATA, TwoNodes
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, refused
@@ -172,6 +174,20 @@ def test_waiting_create_meets_the_quota_at_its_admission(db):
     WaitQueue(ctx).advance()
 
     assert sorted(instances.get(db, uuid).state for uuid in waiting) == ["creating", "pending"]
+
+
+@pytest.mark.parametrize("shows_nodes", ["true", "false"])
+def test_create_above_its_quota_does_not_wait_in_a_full_fleet(db, shows_nodes):
+    ctx = placement_setup.context(db, show_nodes_to_tenants=shows_nodes)
+    placement_setup.node(db, ctx, "full", cpus=1)
+    set_quota(db, instances=1)
+    created(ctx)
+
+    with client_for(ctx, lambda: Caller(namespace=NAMESPACE, key="test")) as tenant:
+        answer = tenant.post("/instances", json={"cpus": 1, "memory_mb": 64, "wait_for_capacity_seconds": 600})
+
+    assert (answer.status_code, answer.json()["code"]) == (403, EXCEEDED)
+    assert "instances (limit 1, used 1, requested 1)" in answer.json()["detail"]
 
 
 def test_found_domain_is_counted_above_the_quota(db):

@@ -15,13 +15,16 @@ from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import Plan
+from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import images, instances, tasks, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.model import closed_pools
+from fleet.model.admission import Stage
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.payer import Bill, Payer
+from fleet.model.quota import use_of
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.model.supply import totals_of
 from fleet.model.task import Task, TaskKind
@@ -55,15 +58,17 @@ def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None
         return refusal
     request = new.applicant.request
     amounts = request.amounts(ctx.configuration().instance_overhead_mb)
+    bill = Bill(change=amounts, resources=totals_of(request.needs))
+    over_quota = _refusal_by_quota(ctx, new.instance.namespace, bill)
+    if over_quota is not None:
+        return over_quota
     response = Created(
         uuid=new.uuid,
         node="",
         decision_id=refusal.decision_id or "",
         operation_id="",
         state=InstanceState.PENDING,
-        warnings=over_claim.foreseen_warnings(
-            ctx, new.instance.namespace, Bill(change=amounts, resources=totals_of(request.needs))
-        ),
+        warnings=over_claim.foreseen_warnings(ctx, new.instance.namespace, bill),
     )
     waiting.enqueue(
         ctx.database,
@@ -76,6 +81,16 @@ def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None
     )
     ctx.fault("api_after_wait_commit")
     return response
+
+
+def _refusal_by_quota(ctx: Context, namespace: str, bill: Bill) -> Refusal | None:
+    """A full fleet refuses before the quota is asked. More capacity would not end such a wait."""
+    quota = quota_counters.find(ctx.database, namespace)
+    use = use_of(bill.change, bill.resources)
+    if quota is None or quota.admits(use):
+        return None
+    denial = no_capacity(Stage.QUOTA, quota.figures(use))
+    return Refusal(denial.code, denial.detail, extra=denial.extra)
 
 
 class _Pending(NamedTuple):
