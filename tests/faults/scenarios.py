@@ -583,6 +583,22 @@ class CreateFromSnapshot(Snapshot):
         assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.copy).features
 
 
+class CreateGroupFromSnapshot(Snapshot):
+    def prepare(self) -> None:
+        super().prepare()
+        self.snapshot = self.take()
+
+    def request(self) -> None:
+        member = SMALL | {"name": "copy", "snapshot": self.snapshot}
+        self.members = self.post("/instances/batch", instance=member, count=2, apart="node")["instances"]
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        for member in self.members:
+            self.expect(member["uuid"], "running", member["node"])
+            assert Feature.SNAPSHOTS in self.rig.driver(member["node"]).guest(member["uuid"]).features
+
+
 class EvacuateWithRestore(Evacuate, Snapshot):
     def create_guest(self, **fields: Any) -> None:
         super().create_guest(**fields)

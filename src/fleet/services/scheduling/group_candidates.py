@@ -74,7 +74,10 @@ def _decide(ctx: Context, view: DecisionView, applicant: Applicant, member: Memb
     if choice.best != member.at:
         request = request.model_copy(update={"destinations": [frame.nodes.names[member.at]]})
         decision = decide_on(request, frame, member.decision.seed)
-        choice = choose(decision)
+        if decision.refused:  # affinity overrides load shedding only while another node is left
+            request = member.request
+            decision = member.decision
+        choice = choose(decision, failing=ctx.failing.last())
     ctx.decided(ctx.elapsed() - began, decision.outcome)
     return Decided(
         applicant=applicant, request=request, view=view, decision=decision, choice=choice, version=ctx.version
