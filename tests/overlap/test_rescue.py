@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from fleet.services.operations import end_rescue
 from tests.overlap.patched_fleet import PatchedFleet
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -50,6 +51,32 @@ def test_broken_root_is_not_started_after_the_rescue_system_has_ended(world, eve
 
     assert instance(world).rescue is None
     assert settle_and_check(world) == {"a": "stopped on n1"}
+
+
+def test_broken_root_is_not_started_if_the_node_dies_while_the_rescue_ends(world):
+    do(world, "run n1 a.rescue")
+    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained")
+
+    do(world, FENCE)
+
+    assert settle_and_check(world) == {"a": "stopped on n2"}
+
+
+def test_start_may_follow_the_requested_end(world):
+    do(world, "run n1 a.rescue")
+    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained")
+
+    do(world, "power a start")
+
+    assert settle_and_check(world) == {"a": "running on n1"}
+    assert instance(world).rescue is None
+
+
+def test_start_behind_a_cancelled_stop_does_not_succeed(world):
+    do(world, "run n1 a.rescue; power a stop; power a start; cancel a.stop; run n1 a.start")
+
+    assert latest(world, "a.start")["state"] == "cancelled"
+    assert guest(world).is_in_rescue
 
 
 @pytest.mark.parametrize("stage", STAGES[:2])

@@ -25,20 +25,21 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(end_rescue.begin)
     if isinstance(job, WorkResult):
         return job
+    is_off = False
     try:
         if attempt.driver.is_in_rescue(uuid):  # it may have the guest's file systems mounted
             attempt.driver.resume(uuid)
             attempt.driver.stop(uuid, cancelled=partial(is_cancelled, attempt), grace=Grace(job.shutdown_seconds))
+        domain = attempt.domain()
+        is_off = domain is not None and not domain.state.holds_capacity
         attempt.fault("worker_before_hypervisor_end_rescue")
         attempt.renew_lease()  # without it, the disk may be that of a later rescue
         attempt.driver.remove_rescue(uuid, job.pool)
-        domain = attempt.domain()
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
-        return attempt.call(end_rescue.failed, error.detail)
+        return attempt.call(end_rescue.failed, error.detail, is_off=is_off)
     attempt.fault("worker_after_hypervisor_end_rescue")
-    is_off = domain is not None and not domain.state.holds_capacity
     return attempt.settle(end_rescue.done, attempt.guest(), is_off=is_off)
 
 

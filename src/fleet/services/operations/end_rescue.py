@@ -43,7 +43,7 @@ def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None,
     db = ctx.database
     queue = operations.unfinished(db, uuid)
     instance = instances.get(db, uuid)
-    if instance is None or instance.rescue is None or instance.state not in PLACEABLE:
+    if instance is None or instance.rescue is None or instance.state not in PLACEABLE or instance.node_id is None:
         return
     if as_of_us not in {None, instance.updated_at_us}:
         return
@@ -53,9 +53,12 @@ def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None,
             submit(ctx, replace(requested, changes=(CancelRequest(earlier.uuid),)))
     if queue or _has_just_failed(db, uuid):
         return
-    # compat(0.3.0): after an evacuation to its worker, a shared pool keeps the disk until the instance's delete.
-    is_out_of_reach = not has_feature(db, instance.node, Feature.RESCUE)
-    submit(ctx, with_end(ctx, instance, requested, is_removed=is_out_of_reach))
+    if has_feature(db, instance.node, Feature.RESCUE):
+        # The rescue is not over yet: `running` would then mean the own system, which a fence or a crash starts again.
+        submit(ctx, replace(requested, changes=(_as_read(instance),), operation=_removal(ctx, instance)))
+    else:
+        # compat(0.3.0): after an evacuation to its worker, a shared pool keeps the disk until the instance's delete.
+        submit(ctx, with_end(ctx, instance, requested, is_removed=True))
 
 
 def _has_just_failed(db: Database, uuid: str) -> bool:
@@ -73,8 +76,17 @@ def with_end(ctx: Context, instance: InstanceView, plan: Plan, *, is_removed: bo
         ending = rescues.ending(ctx.database, instance)
         events = (*plan.events, Event("instance", instance.uuid, "rescue ended", {"node": instance.node}))
         return replace(plan, charge=ending.charge, changes=(*ending.changes, *plan.changes), events=events)
-    as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
-    removal = NewOperation(
+    over = rescues.marked_over(_as_read(instance), instance)
+    return replace(plan, changes=(over, *plan.changes), operation=_removal(ctx, instance))
+
+
+def _as_read(instance: InstanceView) -> InstanceChange:
+    return InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
+
+
+def _removal(ctx: Context, instance: InstanceView) -> NewOperation:
+    assert instance.node_id is not None
+    return NewOperation(
         uuid=ctx.new_uuid(),
         kind=OperationKind.END_RESCUE,
         instance_uuid=instance.uuid,
@@ -82,7 +94,6 @@ def with_end(ctx: Context, instance: InstanceView, plan: Plan, *, is_removed: bo
         node_id=instance.node_id,
         attempts_max=ATTEMPTS_MAX,
     )
-    return replace(plan, changes=(rescues.marked_over(as_read, instance), *plan.changes), operation=removal)
 
 
 @node_call("end_rescue.request")
@@ -125,5 +136,14 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, is_off: bool) -> 
 
 
 @operation_call("end_rescue.failed", OperationKind.END_RESCUE)
-def failed(operation: HeldOperation, error: Text) -> WorkResult:
-    return operation.end(*operation.ending(error))
+def failed(operation: HeldOperation, error: Text, *, is_off: bool) -> WorkResult:
+    """`is_off`: only the disk is left, which must not hold up a start."""
+    ending = operation.ending(error)
+
+    def end(instance: InstanceView) -> WorkResult:
+        if not instance.is_in_rescue or instance.state not in PLACEABLE:
+            return operation.end(*ending)
+        stopped = replace(_as_read(instance), states=PLACEABLE, to_state=InstanceState.STOPPED)
+        return operation.end(*ending, Plan(changes=(rescues.marked_over(stopped, instance),)))
+
+    return end_as_read(operation, end) if is_off else operation.end(*ending)

@@ -158,7 +158,7 @@ def _would_boot_rescue(kind: OperationKind, instance: InstanceView, queue: Seque
     """A start may resume a paused rescue system, or follow its stop."""
     if kind is OperationKind.REBOOT:
         return instance.rescue is not None
-    is_stopping = any(earlier.kind is OperationKind.STOP for earlier in queue)
+    is_stopping = any(earlier.kind in {OperationKind.STOP, OperationKind.END_RESCUE} for earlier in queue)
     return kind is OperationKind.START and instance.is_in_rescue and not is_stopping and not instance.pause_reason
 
 
@@ -285,6 +285,8 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     if _disturbs_maintenance(operation.db, instance, kind, force=operation.leased.forced):
         return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     may_boot = kind is OperationKind.REBOOT or (kind is OperationKind.START and not paused)
+    if may_boot and instance.is_in_rescue:  # the stop before it has failed, or was cancelled
+        return operation.end(OperationState.CANCELLED, "its instance is still in a rescue; stop it first")
     equipment = equipment_of(operation, instance) if may_boot or instance.sleeping else None
     return PowerJob(
         sleeping=instance.sleeping,
