@@ -14,6 +14,7 @@ from fleet.ledger.records import events
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.e2e.served import METRICS, As
 from tests.hypervisor.image_files import digest, qcow2, serving
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT
 from tests.servers import wait_until
 from tests.support.browser import Page, open_page
 from tests.support.fence_agents import StandInAgent
@@ -83,6 +84,21 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
 
     (left,) = admin.get("/instances").json()["items"]
     assert (left["name"], left["node"], left["memory_mb"]) == ("web", "hv2", 2048)
+
+
+def test_rescue_is_shown_until_the_stop(admin: As, page: Page, tmp_path: Path) -> None:
+    image = tmp_path / "tools"
+    image.write_bytes(IMAGE_CONTENT)
+    admin.post("/images", {"name": "tools", "path": str(image)}).raise_for_status()
+    page.visit(f"instances/{create(admin, 'db')}")
+    act(page, "Stop", "60 seconds", "Stop is done")
+
+    act(page, "Rescue", "charged in the pool default", "Rescue is done", Image="tools")
+
+    page.sees("in a rescue with the image tools")
+    assert {"Reboot", "Migrate", "Fork", "Resize", "Take snapshot"}.isdisjoint(page.texts("button"))
+    act(page, "Stop", "60 seconds", "Stop is done")
+    wait_for_texts(page, ".title .badge", "stopped")
 
 
 def test_resize_changes_and_gives_back_custom_resources(admin: As, page: Page) -> None:

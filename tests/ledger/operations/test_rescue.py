@@ -11,7 +11,9 @@ from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
+from fleet.model.errors import Conflict
 from fleet.model.supply import totals_of
+from fleet.services.operations.retry import retry
 from tests.support import fleet_setup
 from tests.support.disk_setup import ARCHIVE, DATA, TwoNodes
 from tests.support.quota_setup import set_quota, used
@@ -111,6 +113,16 @@ def test_disk_counts_against_the_quota(site):
     assert used(site.db, "disk_gb") == 35
     finish(site, "/stop")
     assert used(site.db, "disk_gb") == 32
+
+
+def test_failed_start_is_not_retried_during_the_rescue(site):
+    with patch.object(SimulatedHypervisor, "start", side_effect=refused("it did not boot")):
+        finish(site, "/start")
+    [start] = operations.listing(site.db, 1, instance=site.uuid)
+    finish(site, "/rescue", image="tools")
+
+    with pytest.raises(Conflict, match="is in a rescue"):
+        retry(site.ctx, start)
 
 
 def test_failed_boot_releases_the_disk(site):

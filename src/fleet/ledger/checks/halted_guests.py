@@ -24,7 +24,7 @@ HALTED = Sql("""
             OR (i.state = 'stopped' AND i.sleeping = 0 AND i.error IS NOT NULL))
         AND NOT EXISTS (SELECT 1 FROM operations o FORCE INDEX (ix_operations_instance_uuid)
             WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
-                AND o.kind IN ('start', 'stop', 'reboot'))
+                AND o.kind IN ('start', 'stop', 'reboot', 'rescue'))
     ORDER BY i.updated_at DESC, i.uuid
 """)
 # The last sample of a missing node says nothing about the present.

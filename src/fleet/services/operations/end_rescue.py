@@ -26,6 +26,7 @@ from fleet.ledger.records.operations import CancelRequest, NewOperation
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
@@ -121,7 +122,8 @@ def begin(operation: HeldOperation) -> EndJob | WorkResult:
     instance = operation.instance()
     if instance is None or instance.rescue is None or instance.node_id != operation.leased.node_id:
         return operation.settle(Plan())  # a stop before it has done the work
-    return EndJob(instance.pool, instance.shutdown_seconds)
+    # A longer timeout is meant for the guest's own services, and would outlast the deadline of a drain.
+    return EndJob(instance.pool, min(instance.shutdown_seconds, SHUTDOWN_SECONDS_DEFAULT))
 
 
 @operation_call("end_rescue.done", OperationKind.END_RESCUE)

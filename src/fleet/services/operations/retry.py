@@ -12,7 +12,7 @@ from fleet.services.base.context import Context
 from fleet.services.operations.cancel import event_of
 from fleet.services.operations.held_operation import GONE
 from fleet.services.operations.kinds import KINDS, require_place_in_queue
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, submit
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_no_rescue, submit
 
 
 def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int | None = None) -> OperationView:
@@ -48,6 +48,8 @@ def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int 
 def _require_retryable(operation: OperationView, instance: InstanceView, node_id: int | None) -> None:
     if instance.state is InstanceState.LOST:
         raise Conflict("the operation's instance is lost with its node")
+    if operation.kind in {OperationKind.START, OperationKind.REBOOT, OperationKind.SLEEP}:
+        require_no_rescue(instance)
     if operation.kind is OperationKind.DELETE and instance.state not in GONE:
         raise Conflict("this delete has left its instance in use; delete the instance again instead")
     if operation.kind is OperationKind.CREATE and instance.node_id != operation.node_id:

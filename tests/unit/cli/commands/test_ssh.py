@@ -96,3 +96,9 @@ def test_only_the_table_lists_the_address(fleet):
     for form in ("--csv", "--simple"):
         header = fleet(FORWARDED, f"list {form}")[1].splitlines()[0]
         assert header == "uuid,name,namespace,state,node,cpus,memory_mb,disk_gb,created_at"
+
+
+def test_rescue_system_has_its_own_host_key(fleet):
+    _, out, _ = fleet(REPORTED | {"rescue": {"operation_id": "of-the-rescue", "is_over": False}}, "ssh web --print")
+
+    assert "HostKeyAlias=of-the-rescue" in out
