@@ -63,7 +63,30 @@ def test_other_spellings_and_the_name_of_the_node_network_are_no_drift(access, t
         assert "import 'ADDRESS' prod" in tofu.fail("apply", "-auto-approve").words
         tofu.succeed("import", "fleet_network.prod", "prod")
         tofu.succeed("import", "fleet_instance.db", "db")
+        assert tofu.apply() == {"fleet_instance.db": "update"}
         tofu.assert_no_change()
 
         tofu.succeed("destroy", "-auto-approve")
         assert client.networks.list() == []
+
+
+def test_running_guests_take_the_name_of_a_new_network_and_are_never_replaced(access, tmp_path):
+    guests = CONFIGURATION[CONFIGURATION.index('resource "fleet_instance"') :]
+    with standing_provider(access) as variable, Client.from_env(environ=access) as client:
+        tofu = Workspace(tmp_path, variable)
+        tofu.write(guests.replace("fleet_network.prod.name", '"trunk-20"').replace("prod =", "trunk-20 ="))
+        tofu.apply()
+        updates = {"fleet_instance.web": "update", "fleet_instance.db": "update"}
+
+        tofu.write(CONFIGURATION)
+        assert tofu.apply() == {"fleet_network.prod": "create", **updates}
+        tofu.assert_no_change()
+
+        tofu.edit("fleet_network.prod.name", '"dmz"')
+        tofu.edit("prod =", "dmz =")
+        assert "only a stopped guest" in tofu.fail("apply", "-auto-approve").words
+        for name in ("web", "db"):
+            client.instances.stop(name).wait()
+        assert tofu.apply() == updates
+        (interface,) = client.instances.get("db").interfaces
+        assert (interface["network"], interface["addresses"]) == ("dmz", ["2001:db8::5/64"])

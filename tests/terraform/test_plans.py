@@ -125,10 +125,10 @@ def test_page_size_is_checked_against_the_memory_once_that_is_known() -> None:
         INSTANCE.check(config(huge_pages_mb=1024))
 
 
-def test_only_image_network_key_and_user_data_replace_an_instance() -> None:
+def test_only_image_address_key_and_user_data_replace_an_instance() -> None:
     replacing = {argument.name for argument in INSTANCE.ARGUMENTS if argument.change is Change.REPLACES}
 
-    assert replacing == {"image", "snapshot", "networks", "fixed_addresses", "ssh_keys", "user_data"}
+    assert replacing == {"image", "snapshot", "fixed_addresses", "ssh_keys", "user_data"}
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,6 @@ def test_another_spelling_plans_no_change(name, old, new) -> None:
     ("name", "old", "new"),
     [
         ("image", "debian", "alpine"),
-        ("networks", ["a", "b"], ["b", "a"]),
         ("ssh_keys", None, [KEY]),
         ("ssh_keys", [KEY], [f"{KEY}\n{OTHER_KEY}\n"]),
         ("fixed_addresses", {"lan": {"dns": ["192.0.2.1"]}}, {"lan": {"dns": ["192.0.2.1"], "search": ["a.org"]}}),
@@ -166,6 +165,18 @@ def test_change_that_replaces(name, old, new) -> None:
     prior = stored() | ({} if old is None else {name: old})
 
     assert INSTANCE.plan_update(prior, config(**{name: new})).replaced_by == [name]
+
+
+def test_change_of_networks_never_replaces() -> None:
+    fixed = {"addresses": ["192.0.2.5/24"]}
+    prior = stored(networks=["a", "b"], fixed_addresses={"a": fixed})
+
+    for networks, addressed in ((["b", "a"], "a"), (["b", "c"], "c"), ([Unknown], "c")):
+        plan = INSTANCE.plan_update(prior, config(networks=networks, fixed_addresses={addressed: fixed}))
+        assert plan.replaced_by == []
+        assert "must be stopped" in str(plan.warnings)
+    with pytest.raises(InvalidRequest, match="first network"):
+        INSTANCE.plan_update(prior, config())
 
 
 def test_state_decides_on_the_protection_while_the_providers_settings_are_unknown() -> None:

@@ -84,8 +84,8 @@ class InstanceResource(FleetResource):
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
         plan.private = json.dumps({name: prior[name] for name in ("id", "name", "protected")}).encode()
-        if plan.replaced_by == ["networks"] and plan.state["networks"] != []:
-            _plan_networks(prior, plan)
+        if "fixed_addresses" in plan.replaced_by and _only_follow_networks(prior, plan.state):
+            plan.replaced_by.remove("fixed_addresses")
         undecided = [name for name in plan.replaced_by if not is_known(config[name])]
         plan.replaced_by = [name for name in plan.replaced_by if name not in undecided]
         if plan.replaced_by:
@@ -107,6 +107,7 @@ class InstanceResource(FleetResource):
             plan.warnings[summary] = "If it differs, an update stops with an error, and the next plan is a replacement."
         _require_possible(prior, plan)
         data_disks.require_possible(prior, plan.state)
+        self._plan_networks(prior, plan)
         if lost := data_disks.describe(data_disks.removed(prior, plan.state)):
             summary = f"instance {prior['name']} loses all data on {lost}"
             plan.warnings[summary] = "The apply deletes each disk that data_disks does not name. That cannot be undone."
@@ -129,17 +130,26 @@ class InstanceResource(FleetResource):
             present = data_disks.disks_of(prior["data_disks"])
             return data_disks.wanted_disks(config["data_disks"], present) != present
         is_changed = super().is_changed(argument, prior, config)
-        if is_changed and argument.name in {"networks", "fixed_addresses"}:
-            return not self._has_already(argument, prior, argument.wanted(config))
+        if is_changed and argument.name == "networks" and without_nulls(argument.wanted(config)) == []:
+            return not self._is_on(prior, [])
         return is_changed
 
-    def _has_already(self, argument: Argument, prior: State, wanted: Any) -> bool:
-        """A network has two names, and the state may have the other one, as after an import."""
-        instance = self._find(prior) if self.connection.is_open and is_known(wanted) else None
+    def _plan_networks(self, prior: State, plan: Plan) -> None:
+        """A network's other name is an update too: this apply may create that name, and its plan must stay the same."""
+        wanted = plan.state["networks"]
+        if wanted == prior["networks"] or self._is_on(prior, wanted):
+            return
+        plan.state |= dict.fromkeys(("addresses", "mac_addresses"), Unknown)
+        if prior["state"] != "stopped":
+            summary = f"instance {prior['name']} must be stopped if it joins or leaves a network"
+            plan.warnings[summary] = f"Otherwise the apply fails: fleet instance stop {prior['id']} --wait"
+
+    def _is_on(self, prior: State, networks: Any) -> bool:
+        instance = self._find(prior) if self.connection.is_open and is_known(networks) else None
         if instance is None:
             return False
-        shown = self.connection.client.networks.as_shown_by(instance, {argument.name: without_nulls(wanted)})
-        return argument.is_same(_state_of(instance)[argument.name], shown[argument.name])
+        shown = self.connection.client.networks.as_shown_by(instance, {"networks": without_nulls(networks)})
+        return bool(instance.networks == shown["networks"])
 
     @reporting
     def create(self, ctx: CreateContext, planned: State) -> State:
@@ -198,7 +208,7 @@ class InstanceResource(FleetResource):
             ctx.diagnostics.add_warning(f"instance {instance.name} is in state {instance.state}", detail)
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
-        actual |= {name: current[name] for name in (*fixed, "unrecorded") if current[name] is not None}
+        actual |= {name: current[name] for name in (*fixed, "networks", "unrecorded") if current[name] is not None}
         if any(current[name] for name in interfaces.NAMES):
             actual |= interfaces.actual(instance, current, self.connection.client.networks.node_networks())
         if actual["pin"] and instance.node not in {None, actual["pin"]}:
@@ -394,13 +404,16 @@ def _state_of(instance: Instance) -> State:
     }
 
 
-def _plan_networks(prior: State, plan: Plan) -> None:
-    if prior["state"] == "stopped":
-        plan.replaced_by = []
-        plan.state |= dict.fromkeys(("addresses", "mac_addresses"), Unknown)
-    else:
-        summary = f"instance {prior['name']} can change its networks in place only while it is stopped"
-        plan.warnings[summary] = f"To keep it and its disks, plan again after: fleet instance stop {prior['id']} --wait"
+def _only_follow_networks(prior: State, planned: State) -> bool:
+    """Whether `fixed_addresses` differs only for the names that `networks` gains or loses."""
+    if not is_known(planned["fixed_addresses"]) or planned["networks"] == prior["networks"]:
+        return False
+    if not is_known(planned["networks"]):
+        return True  # the apply plans again
+    kept = set(prior["networks"]).intersection(without_nulls(planned["networks"]))
+    old = {name: prior["fixed_addresses"].get(name) for name in kept}
+    new = {name: planned["fixed_addresses"].get(name) for name in kept}
+    return instance_arguments.FIXED_ADDRESSES.is_same(old, new)
 
 
 def _are_known(*values: Any) -> bool:
@@ -434,6 +447,8 @@ def _require_possible(prior: State, plan: Plan) -> None:
             message = f"an existing instance cannot change from {old!r} to {new!r}"
         elif argument.name == "disk_gb" and new < old:
             message = f"the disk has {old} GiB and cannot shrink to {new}, because that would delete data"
+        elif argument.name == "networks" and not without_nulls(new):
+            message = "an existing instance returns to its node's first network only if you name that"
         else:
             continue
         remedy = f"keep {old!r}, or have the instance replaced: {program()} taint ADDRESS"

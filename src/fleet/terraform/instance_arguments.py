@@ -110,6 +110,9 @@ def _keep(count: int) -> int:
     return count or KEEP_DEFAULT
 
 
+FIXED_ADDRESSES: Final = Argument(
+    "fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses
+)
 _LISTED: Final = (
     Argument("name", TEXT, Change.IN_PLACE, "Unique in the namespace"),
     Argument("cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
@@ -140,10 +143,8 @@ _LISTED: Final = (
     Argument("network_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for each interface; default: the ceiling", Unknown),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
-    Argument(
-        "networks", TEXTS, Change.REPLACES, "Default: the node's first; in place while stopped", [], without_nulls
-    ),
-    Argument("fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses),
+    Argument("networks", TEXTS, Change.IN_PLACE, "Default: the node's first; changes while stopped", [], without_nulls),
+    FIXED_ADDRESSES,
     Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys; an entry may hold a file with several", [], _keys),
     # With the default "", Terraform would show a warning about a sensitive value at each create.
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),

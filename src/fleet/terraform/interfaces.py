@@ -32,8 +32,10 @@ def changes(prior: State, planned: State) -> dict[str, Any]:
     """A network that an argument no longer names gets its filter back, or loses its floating addresses."""
     body = {}
     left = set(prior["networks"]) - set(planned["networks"])
-    if planned["networks"] != prior["networks"]:
-        body["networks"] = without_nulls(planned["networks"])
+    if planned["fixed_addresses"] != prior["fixed_addresses"]:
+        # With an empty entry, fleet refuses to keep addresses that the configuration no longer has.
+        fixed = without_nulls(planned["fixed_addresses"])
+        body["fixed_addresses"] = {name: fixed.get(name, {}) for name in without_nulls(planned["networks"])}
     for name, strict in zip(NAMES, ([], True), strict=True):
         if planned[name] != prior[name]:
             body[name] = dict.fromkeys(without_nulls(prior[name]).keys() - left, strict) | without_nulls(planned[name])
