@@ -135,11 +135,15 @@ class Instance(Record):
         return _addresses_of(self.interfaces or self.fixed_addresses.values())  # compat(0.3.0): it has no `interfaces`
 
     @property
+    def automatic_addresses(self) -> list[str]:
+        """The addresses of the interfaces that have one from a range."""
+        return _addresses_of(interface for interface in self.interfaces if interface["automatic"])
+
+    @property
     def known_addresses(self) -> list[str]:
         """Its automatic addresses; then those that its node has seen, or else its fixed ones."""
-        automatic = _addresses_of(interface for interface in self.interfaces if interface["automatic"])
         others = filter(_is_address, self.addresses or self.given_addresses)
-        return list(dict.fromkeys([*automatic, *others]))
+        return list(dict.fromkeys([*self.automatic_addresses, *others]))
 
 
 def _addresses_of(interfaces: Iterable[Mapping[str, Any]]) -> list[str]:

@@ -25,7 +25,7 @@ description:
   - The groups are C(namespace_NAME), C(node_NAME), C(state_STATE), C(tag_KEY) and C(tag_KEY_VALUE). In them, an
     underscore replaces each character that is no letter or digit.
   - C(ansible_host) is the forwarded SSH port's address, with C(ansible_port), or else the guest's first address.
-    IPv4 comes first. It is not set while fleet knows neither.
+    An automatic one comes first, then IPv4. It is not set while fleet knows neither.
   - O(api_url), O(api_namespace) and O(api_key) may be templates, for example with a lookup.
 author: The fleet authors
 extends_documentation_fragment: [fleet.cloud.api, ansible.builtin.constructed, ansible.builtin.inventory_cache]

@@ -52,7 +52,7 @@ def ssh_variables(instance: Instance) -> dict[str, Any]:
     forwarded = split_endpoint(instance.ports.get("22", ""))
     if forwarded:
         return {"ansible_host": forwarded[0], "ansible_port": int(forwarded[1])}
-    addresses = [ip_address(address) for address in instance.known_addresses]
+    addresses = [ip_address(address) for address in instance.automatic_addresses or instance.known_addresses]
     usable = [address for address in addresses if not (address.is_loopback or address.is_link_local)]
     if not usable:
         return {}
