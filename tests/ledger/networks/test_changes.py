@@ -2,8 +2,12 @@
 
 import pytest
 
+from fleet.ledger.apply import apply
+from fleet.ledger.checks import address_list
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.networks import allocation, changes, members, records
+from fleet.ledger.plan import Plan
+from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from tests.support import fleet_setup
 from tests.support.network_setup import PROD, THREE, address_of, define, host, remove, report
@@ -99,3 +103,13 @@ def test_reported_address_follows_its_lease_to_another_guest(ctx):
     remove(ctx, former)
 
     assert create(ctx).code == "range_full"
+
+
+def test_address_that_comes_with_the_end_of_an_operation_is_held(db, ctx):
+    old = created(ctx)
+    define(ctx, **THREE)
+    apply(db, [Plan(changes=(InstanceChange(uuid=old.uuid, guest={"addresses": ["192.0.2.10"]}),))])
+
+    address_list.complete(db)
+
+    assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"

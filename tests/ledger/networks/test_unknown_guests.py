@@ -1,5 +1,7 @@
 """A ledger that may lack guests hands out no address."""
 
+from dataclasses import replace
+
 import pytest
 
 from fleet.ledger.checks import observed_domains
@@ -43,3 +45,19 @@ def test_no_address_is_given_until_each_node_of_the_network_has_answered_a_rebui
         list(domain_audit.rebuild(ctx, audit, "admin", dry_run=dry_run))
 
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
+
+
+def test_skipped_guest_from_before_the_range_keeps_it_waiting(db):
+    ctx = context(db)
+    host(ctx, "a", "lan")
+    host(ctx, "b", "lan")
+    define(ctx, **THREE)
+    older = replace(
+        UNKNOWN, request={"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": ["192.0.2.10/24"]}}}
+    )
+    on_both = [found for node in observed_domains.nodes(db) for found in differences(db, node, lambda: [older])]
+
+    list(domain_audit.rebuild(ctx, domain_audit.Audit(on_both, {}), "admin", dry_run=False))
+
+    with pytest.raises(Conflict, match="rebuild-ledger"):
+        create(ctx, PROD)

@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.networks import members, records
 from fleet.ledger.records import addresses, events
 from fleet.ledger.records.addresses import EVERY_NETWORK, Address, Holder
 from fleet.model.interfaces import guest_macs
@@ -30,7 +31,7 @@ TRANSACTIONS_MAX: Final = 10_000
 # A simulated guest has no report, and so no addresses but those of its request.
 UNLISTED = Sql("""
     SELECT uuid, namespace, name, origin = 'adopted' AS adopted, guest AS facts, addresses_listed AS listed, updated_at,
-        JSON_REMOVE(request, '$.user_data', '$.ssh_keys', '$.metadata') AS request
+        node_id, JSON_REMOVE(request, '$.user_data', '$.ssh_keys', '$.metadata') AS request
     FROM instances
     WHERE state <> 'deleted' AND addresses_listed <> 'yes'
         AND (guest IS NOT NULL OR origin <> 'created') AND uuid > :after
@@ -44,6 +45,7 @@ class Unlisted:
     uuid: str
     namespace: str
     name: str
+    node_id: int | None
     adopted: bool
     request: StoredRequest
     facts: Mapping[str, Any]
@@ -69,11 +71,21 @@ def complete(db: Database, transactions_max: int = TRANSACTIONS_MAX) -> list[Dup
     for _ in range(transactions_max):
         page = UNLISTED.load(Unlisted, db, after=after, limit=INSTANCES_PER_TRANSACTION)
         if page:
+            _hold_reported(db, page)
             duplicates += db.unit(partial(_add, page))
             after = page[-1].uuid
         if len(page) < INSTANCES_PER_TRANSACTION:
             break
     return duplicates
+
+
+def _hold_reported(db: Database, instances: Sequence[Unlisted]) -> None:
+    """The end of an operation, such as a wake-up, stores addresses too. The node does not report those again."""
+    reporting = [instance for instance in instances if instance.facts and instance.facts.get("addresses")]
+    if reporting and any(network.range for network in records.load(db).values()):
+        for instance in reporting:
+            if instance.node_id is not None:
+                members.follow_report(db, instance.uuid, instance.node_id)
 
 
 def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:

@@ -153,7 +153,7 @@ def record_instance(
         raise Conflict(f"namespace {namespace} is deleted; adopt the domain into another one")
     if not written:
         raise Conflict(f"the domain is already the instance {instance.name} ({instance.uuid})", instance=instance.uuid)
-    if request.interfaces:  # before its range hands the address out again
+    if request.interfaces or request.fixed_addresses:  # before its range hands the address out again
         address_list.complete(db)
     notify(ctx, node.node_id)
     return instance

@@ -232,7 +232,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 except (Conflict, NotFound, ValueError) as error:
                     result = "skipped"
                     note = str(error)
-            if result == "skipped" and domain.request.get("interfaces"):
+            if result == "skipped" and (domain.request.get("interfaces") or domain.request.get("fixed_addresses")):
                 incomplete.add(found.node.name)
             row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
             yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
