@@ -48,7 +48,7 @@ def may_join(networks: Networks, namespace: str | None, name: str, closed: Colle
 
 
 def not_open(namespace: str | None, name: str) -> Forbidden:
-    advice = "`fleet network list` shows the cluster networks that are"
+    advice = "`fleet network list` shows the cluster networks that it may join"
     return Forbidden(f"network {name} is not open to namespace {namespace}; {advice}")
 
 

@@ -135,7 +135,7 @@ def test_refusals_change_nothing(site, web):
     offer(site.context, "n1", "lan", "dmz", "theirs", "plain")
     before = site.instance(web)
     refusals = [
-        ({"networks": ["private"]}, Forbidden, "not open"),
+        ({"networks": ["private"]}, Forbidden, "network private is not open"),
         ({"networks": ["theirs"]}, Forbidden, "not open"),
         ({"networks": ["back", "typo"]}, Conflict, "has no network typo"),
         ({"networks": ["prod", "lan"]}, InvalidRequest, "twice"),

@@ -54,7 +54,8 @@ def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) ->
     networks = {row["node_network"]: records.parsed(row["definition"]) for row in locked}
     for name in joined:
         if not may_join(networks, instance.namespace, name, offer.closed_networks):
-            raise not_open(instance.namespace, name)
+            as_given = given.networks[wanted.networks.index(name)]  # which VLAN another tenant has is hidden
+            raise not_open(instance.namespace, as_given)
     if joined:
         _require_confirmed(conn, instance, joined)
         request = allocation.join(conn, instance.uuid, instance.namespace, request, joined)
