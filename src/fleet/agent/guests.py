@@ -214,7 +214,7 @@ class GuestWatcher:
         if facts == guest.facts:
             return differed
         # compat(0.3.0): its API drops these facts, and would get a call for each guest at each poll.
-        newer_facts = {name: facts[name] for name in (SEED_OFFSET, "io_thread") if name in facts}
+        newer_facts = {name: facts[name] for name in (SEED_OFFSET, "io_thread", "networks") if name in facts}
         if facts == {**newer_facts, **guest.facts} and guest.uuid in self._reported:
             return differed
         self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)

@@ -186,14 +186,15 @@ def test_user_data_of_a_rebuilt_instance_returns_from_its_seed(
 
 
 def test_newer_facts_are_sent_only_once_to_an_api_that_drops_them(rig: Rig, guest: str, monkeypatch) -> None:
-    info = GuestInfo(machine="pc-q35-7.2", seed_utc_offset_seconds=3600, io_thread=True)
+    info = GuestInfo(machine="pc-q35-7.2", seed_utc_offset_seconds=3600, io_thread=True, networks=("lan",))
     monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _, __: info)
     node = rig.instance(guest).node
     watcher = GuestWatcher(rig.as_node(node), node, rig.driver(node))
     watcher.poll()
     assert rig.instance(guest).guest["seed_utc_offset_seconds"] == 3600
     fleet_setup.execute(
-        rig.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.seed_utc_offset_seconds', '$.io_thread')"
+        rig.db,
+        "UPDATE instances SET guest = JSON_REMOVE(guest, '$.seed_utc_offset_seconds', '$.io_thread', '$.networks')",
     )
 
     watcher.poll()
