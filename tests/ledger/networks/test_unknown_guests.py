@@ -47,6 +47,20 @@ def test_no_address_is_given_until_each_node_of_the_network_has_answered_a_rebui
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
 
 
+def test_rebuild_holds_the_address_of_a_join_after_the_backup(db, monkeypatch):
+    ctx = context(db)
+    host(ctx, "a", "dmz", "lan")
+    define(ctx, **THREE)
+    known = created(ctx)
+    discard_open_work(db, "admin")
+    joined = replace(UNKNOWN, uuid=known.uuid, revision=5)
+    monkeypatch.setattr(domain_audit, "ask_whole_domains", lambda *_: [joined])
+
+    list(domain_audit.rebuild(ctx, domain_audit.audit(ctx, "a"), "admin", dry_run=False))
+
+    assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
+
+
 def test_skipped_guest_from_before_the_range_keeps_it_waiting(db):
     ctx = context(db)
     host(ctx, "a", "lan")

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ CHANGED: Final = "the instance changed in the meantime; run the audit again"
 class Audit:
     differences: Sequence[DomainDifference]
     unanswered: Mapping[str, str]  # the reason, by node name
+    domains_with_addresses: Mapping[str, Sequence[Domain]] = field(default_factory=dict)  # by node name
 
     def one(self, wanted: str, node: str | None, *, has_domain: bool) -> DomainDifference:
         """Return the domain without a charge, or the charge without a domain, that an operator names."""
@@ -66,10 +67,16 @@ class Audit:
 def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     """Ask one node, or all that can have a worker, and compare; change nothing."""
     unanswered: dict[str, str] = {}
+    with_addresses: dict[str, list[Domain]] = {}
+
+    def domains_of(asked: ComparedNode) -> Sequence[Domain]:
+        domains = ask_whole_domains(ctx, asked.node_id, asked.name)
+        with_addresses[asked.name] = list(filter(_has_addresses, domains))
+        return domains
 
     def compare(asked: ComparedNode) -> list[DomainDifference]:
         try:
-            return differences(ctx.database, asked, partial(ask_whole_domains, ctx, asked.node_id, asked.name))
+            return differences(ctx.database, asked, partial(domains_of, asked))
         except (WorkerUnavailable, Conflict) as error:
             unanswered[asked.name] = error.detail
             return []
@@ -79,7 +86,8 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
         raise Conflict("no node is registered; register the nodes first (`fleet node register`)")
     with ThreadPoolExecutor(PARALLEL_NODES) as pool:
         parts = list(pool.map(compare, [asked for asked in known if node or asked.backend not in WITHOUT_DRIVER]))
-    return Audit([difference for part in parts for difference in part], dict(sorted(unanswered.items())))
+    found = [difference for part in parts for difference in part]
+    return Audit(found, dict(sorted(unanswered.items())), with_addresses)
 
 
 def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
@@ -232,13 +240,32 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 except (Conflict, NotFound, ValueError) as error:
                     result = "skipped"
                     note = str(error)
-            if result == "skipped" and (domain.request.get("interfaces") or domain.request.get("fixed_addresses")):
+            if result == "skipped" and _has_addresses(domain):
                 incomplete.add(found.node.name)
             row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
             yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
     if not dry_run:
+        incomplete |= _take_later_joins(ctx, whole)
         address_list.complete(ctx.database)
         unknown_guests.after_rebuild(ctx.database, incomplete)
+
+
+def _has_addresses(domain: Domain) -> bool:
+    return bool(domain.request.get("interfaces") or domain.request.get("fixed_addresses"))
+
+
+def _take_later_joins(ctx: NodeAccess, whole: Audit) -> set[str]:
+    """A known guest may have joined a network after the backup. Return the nodes where the ledger stays behind."""
+    db = ctx.database
+    behind = set()
+    for node, domains in whole.domains_with_addresses.items():
+        for domain in domains:
+            instance = instances.get(db, domain.uuid)
+            if instance is None or instance.node != node or not updates.is_behind(db, instance, domain.record):
+                continue
+            if not updates.take_record(db, domain.uuid, domain.record):
+                behind.add(node)
+    return behind
 
 
 def _without_image(domain: Domain) -> str:
