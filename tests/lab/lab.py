@@ -8,12 +8,13 @@ from tests.deploy import images
 from tests.deploy.container_hosts import ContainerHost
 from tests.deploy.site import PrivateNetwork, wait_until
 from tests.lab.images import RELEASE
-from tests.lab.machines import FILE_SERVER, GUEST_BRIDGE, Machine, hypervisor
+from tests.lab.machines import FILE_SERVER, GUEST_BRIDGE, TRUNK_BRIDGE, Machine, hypervisor
 
 NAMES = ("c1", "h1", "h2", "s1")
 WAIT_SECONDS_MAX = 900
 SITE_PACKAGES = f"/opt/sf/venv/lib/python{images.PYTHONS[RELEASE]}/site-packages"
 GUEST_NETWORK = f"""
+ip link add {TRUNK_BRIDGE} up type bridge
 ip link add {GUEST_BRIDGE} address 02:00:00:00:00:02 up type bridge
 ip address add 198.51.100.1/24 dev {GUEST_BRIDGE}
 dnsmasq --conf-file=/dev/null --port=0 --interface={GUEST_BRIDGE} --dhcp-range=198.51.100.10,198.51.100.250,12h \

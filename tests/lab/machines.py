@@ -18,6 +18,7 @@ KERNEL_OPTIONS = "no_timer_check mitigations=off tsc=reliable norandmaps nokaslr
 EARLY_MODULES = "modules_load=virtio_net,kvm_amd"
 SSH_OPTIONS = ("-oControlMaster=auto", "-oControlPersist=600", "-oControlPath=/run/ssh-%h", "-oServerAliveInterval=30")
 GUEST_BRIDGE = "guests"
+TRUNK_BRIDGE = "trunk"  # passes tagged frames on, like a switch's trunk
 CARD_ADDRESS = "0000:01:00.0"
 """QEMU's teaching device `edu`, in an IOMMU group of its own."""
 NVME_ADDRESS = "0000:02:00.0"  # it can have two virtual functions
@@ -48,7 +49,8 @@ def hypervisor(cpu_model: str) -> Hardware:
         -device pcie-root-port,id=slot3,chassis=3
         -device edu,bus=slot3,addr=0.0,multifunction=on -device edu,bus=slot3,addr=0.1
     """
-    return Hardware(options=options, kernel_options="intel_iommu=on iommu=pt", bridges=("site", GUEST_BRIDGE))
+    bridges = ("site", GUEST_BRIDGE, TRUNK_BRIDGE)
+    return Hardware(options=options, kernel_options="intel_iommu=on iommu=pt", bridges=bridges)
 
 
 FILE_SERVER = Hardware(

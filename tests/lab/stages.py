@@ -53,6 +53,7 @@ INVENTORY = {
     "sf_ksm": True,
     "sf_user_id": 64900,
     "sf_bridges": {"lan": "eth1"},
+    "sf_vlans": {"trunk": {"port": "eth2", "ids": [20, 21]}},
     "sf_node_ram_reservation_gb": 0.25,
     "sf_node_cpu_reservation_threads": 0,
     "sf_node_disk_reservation_gb": 0,
