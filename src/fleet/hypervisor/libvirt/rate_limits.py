@@ -5,12 +5,11 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.hypervisor.libvirt.xml.rate_limits import (
-    DIRECTIONS,
     DISK_GROUP,
+    bandwidths,
     disk_totals,
     is_in_group,
     limits_in,
-    network_average,
     writable_disks,
 )
 from fleet.model.rate_limits import RateLimits
@@ -27,11 +26,15 @@ def change_limits(domain: Any, xml: str, flags: int, limits: RateLimits, *, had_
             domain.setBlockIoTune(target, _disk_parameters(limits), flags)
     if not limits.network_rate_mb and not had_network_rate:
         return
-    averages = {f"{direction}.average": network_average(limits) for direction in DIRECTIONS}
+    wanted = {
+        f"{direction}.{name}": value
+        for direction, settings in bandwidths(limits).items()
+        for name, value in settings.items()
+    }
     # The API does not know the interfaces of an adopted guest. One that takes no rate must not hold up its record.
     for mac in definition.iterfind("devices/interface[@type!='user'][@type!='hostdev'][@type!='vhostuser']/mac"):
-        if not averages.items() <= domain.interfaceParameters(mac.attrib["address"], flags).items():
-            domain.setInterfaceParameters(mac.attrib["address"], averages, flags)
+        if not wanted.items() <= domain.interfaceParameters(mac.attrib["address"], flags).items():
+            domain.setInterfaceParameters(mac.attrib["address"], wanted, flags)
 
 
 def confirm_disks(lib: Any, domain: Any) -> None:

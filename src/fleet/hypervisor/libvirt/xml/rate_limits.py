@@ -10,7 +10,10 @@ from fleet.model.rate_limits import RateLimits
 from fleet.model.units import MIB
 
 DISK_GROUP: Final = "fleet"  # its disks share one budget, so that a further disk adds nothing
-DIRECTIONS: Final = ("inbound", "outbound")
+# By default the inbound queue waits for a timer after each packet, so a busy host stays far below the rate. A burst
+# lets it catch up, but only under a peak that is out of reach.
+INBOUND_BURST_KIB: Final = 1024
+PEAK_ABOVE_AVERAGE: Final = 4_000_000
 
 
 def limits_in(metadata: Mapping[str, str]) -> RateLimits:
@@ -31,9 +34,14 @@ def disk_totals(limits: RateLimits) -> dict[str, int]:
     return {"total_bytes_sec": limits.disk_rate_mb * MIB, "total_iops_sec": limits.disk_iops}
 
 
-def network_average(limits: RateLimits) -> int:
-    """libvirt counts in 1000 bytes a second."""
-    return limits.network_rate_mb * MIB // 1000
+def bandwidths(limits: RateLimits) -> dict[str, dict[str, int]]:
+    """Return libvirt's settings by direction. It counts rates in 1000 bytes a second, and 0 is no limit."""
+    average = limits.network_rate_mb * MIB // 1000
+    inbound = {"average": average}
+    if average:
+        inbound |= {"peak": average + PEAK_ABOVE_AVERAGE, "burst": INBOUND_BURST_KIB}
+    # Outbound keeps its default burst of a second, because a smaller one starves TCP.
+    return {"inbound": inbound, "outbound": {"average": average}}
 
 
 def put_limits(domain: ET.Element) -> None:
@@ -46,8 +54,8 @@ def put_limits(domain: ET.Element) -> None:
     for interface in domain.iterfind("devices/interface"):
         remove(interface, "bandwidth")
         bandwidth = add(interface, "bandwidth")
-        for direction in DIRECTIONS:  # with the default burst, because a smaller one starves TCP
-            add(bandwidth, direction, average=str(network_average(limits)))
+        for direction, settings in bandwidths(limits).items():
+            ET.SubElement(bandwidth, direction, {name: str(value) for name, value in settings.items()})
 
 
 def limit_disk(disk: ET.Element, limits: RateLimits) -> None:
