@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import chain
-from socket import AF_INET, AF_INET6, inet_pton
 from typing import Self
 
 from fleet.model.input_errors import shown
@@ -32,7 +31,7 @@ class AddressRange:
         return f"{self._text_of(self.first)}-{self._text_of(self.last)}"
 
     def __contains__(self, address: str) -> bool:
-        return version_of(address) == self.version and self.first <= _number_of(address) <= self.last
+        return version_of(address) == self.version and self.first <= int(ip_address(address)) <= self.last
 
     @property
     def size(self) -> int:
@@ -40,7 +39,7 @@ class AddressRange:
 
     def round_after(self, address: str | None) -> Iterator[str]:
         """Yield each address once, beginning after this one if it is in the range."""
-        start = _number_of(address) + 1 if address and address in self else self.first
+        start = int(ip_address(address)) + 1 if address and address in self else self.first
         return map(self._text_of, chain(range(start, self.last + 1), range(self.first, start)))
 
     def _text_of(self, number: int) -> str:
@@ -49,8 +48,3 @@ class AddressRange:
 
 def version_of(address: str) -> int:
     return 6 if ":" in address else 4
-
-
-def _number_of(address: str) -> int:
-    """Several times faster than `ip_address`, which matters when a whole range is counted."""
-    return int.from_bytes(inet_pton(AF_INET6 if version_of(address) == 6 else AF_INET, address))
