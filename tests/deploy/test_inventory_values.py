@@ -15,12 +15,12 @@ from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
 from fleet.model.config_value import Scope
 from fleet.model.fence_devices import parse_devices
+from tests.deploy.rendering import RENDER, inventory, render
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 from tests.support.sizes import sized
 
 pytestmark = pytest.mark.system
 
-NEEDED = {"sf_database_url": "sqlite:////var/lib/sf/fleet.db", "sf_redis_url": "redis://127.0.0.1:6379/0"}
 NUMBERS = ("sf_node_ram_reservation_gb", "sf_node_cpu_reservation_threads", "sf_node_disk_reservation_gb")
 
 GOOD: list[tuple[str, Any, str]] = [
@@ -80,30 +80,6 @@ BAD: list[tuple[str, Any]] = [
     ("sf_extra_packages", ["by-rack"]),
 ]
 
-RENDER = f"""
-- name: Write the configuration of each host into a folder
-  hosts: all
-  gather_facts: false
-  tasks:
-    - name: Check the values
-      ansible.builtin.import_role: {{name: sf, tasks_from: check}}
-    - name: Give the formulas a machine to compute with
-      ansible.builtin.set_fact: {{memtotal_mb: "{{{{ machine_memory_mb }}}}", cacheable: true}}
-    - name: Write the file
-      ansible.builtin.template:
-        src: {PLAYBOOKS}/roles/sf/templates/config.j2
-        dest: "{{{{ folder }}}}/{{{{ inventory_hostname }}}}"
-        mode: "0600"
-"""
-
-
-def inventory(folder: Path, cases: list[dict[str, Any]], groups: list[str] | None = None, **connection: str) -> Path:
-    hosts = {f"host-{number}": NEEDED | case | connection for number, case in enumerate(cases)}
-    path = folder / "hosts.yml"
-    children = {group: {"hosts": hosts} for group in groups or ["hypervisors"]}
-    path.write_text(yaml.safe_dump({"all": {"children": children}}))
-    return path
-
 
 def on_fewest_hosts(settings: list[tuple[str, Any]]) -> list[dict[str, Any]]:
     """The first host gets the first value of each variable, the second host the second value, and so on."""
@@ -113,19 +89,6 @@ def on_fewest_hosts(settings: list[tuple[str, Any]]) -> list[dict[str, Any]]:
         hosts[placed[name]][name] = value
         placed[name] += 1
     return list(hosts.values())
-
-
-def render(
-    folder: Path, wheel: Path, cases: list[dict[str, Any]], memory_mb: int = 16384, groups: list[str] | None = None
-) -> list[Path]:
-    """The configuration that each case gets."""
-    (folder / "render.yml").write_text(RENDER)
-    (folder / "out").mkdir()
-    hosts = inventory(folder, cases, groups, ansible_connection="local")
-    values = {"sf_fleet_wheel": str(wheel), "folder": str(folder / "out"), "machine_memory_mb": memory_mb}
-    done = playbook(folder / "render.yml", hosts, "-e", json.dumps(values))
-    assert done.returncode == 0, done.output[-4000:]
-    return [folder / "out" / f"host-{number}" for number in range(len(cases))]
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.deploy.test_inventory_values import render
+from tests.deploy.rendering import render
 
 pytestmark = pytest.mark.system
 

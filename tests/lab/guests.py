@@ -8,6 +8,7 @@ from tests.deploy.images import run
 from tests.lab.lab import Lab, wait_for
 from tests.lab.machines import Machine
 
+COMMON_MODEL = "qemu64"  # the emulator lacks some feature of each model of a real processor
 # A fork has the host key of its source, and a lease can pass to another guest.
 SSH = ("ssh", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oConnectTimeout=60", "-oBatchMode=yes")
 
@@ -94,3 +95,12 @@ def deleted_afterwards(lab: Lab, name: str) -> Iterator[None]:
     finally:
         if lab.attempt(f"instance show {name}").returncode == 0:
             lab.complete(f"instance delete {name}")
+
+
+@contextlib.contextmanager
+def cpu_model(lab, model):
+    lab.fleet(f"ctl set-config CPU_MODEL {model}")
+    try:
+        yield
+    finally:
+        lab.fleet("ctl unset-config CPU_MODEL")

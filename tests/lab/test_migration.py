@@ -1,13 +1,11 @@
 """Live migration with local disks, between h1 and the older processor of h2."""
 
-import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.deploy.wire import CAPTURE, CAPTURING
-from tests.lab.guests import created
+from tests.lab.guests import COMMON_MODEL, cpu_model, created
 from tests.lab.lab import wait_for
 
-COMMON_MODEL = "qemu64"  # the emulator lacks some feature of each model of a real processor
 NEWER_FEATURE = "avx2"
 # Rewrites 48 MiB until /tmp/stop exists. A lost write leaves a gap in /tmp/rounds.
 DIRTY_MEMORY = """
@@ -29,15 +27,6 @@ for copy in $(seq 8); do cat seed; done >source
 
 def cpu_flags(guest) -> list[str]:
     return guest.run("grep -m1 ^flags /proc/cpuinfo").split()
-
-
-@contextlib.contextmanager
-def cpu_model(lab, model):
-    lab.fleet(f"ctl set-config CPU_MODEL {model}")
-    try:
-        yield
-    finally:
-        lab.fleet("ctl unset-config CPU_MODEL")
 
 
 def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):

@@ -6,9 +6,8 @@ from ipaddress import ip_interface
 
 import pytest
 
-from tests.lab.guests import Guest, created
+from tests.lab.guests import COMMON_MODEL, Guest, cpu_model, created
 from tests.lab.lab import wait_for
-from tests.lab.test_migration import COMMON_MODEL, cpu_model
 
 # Both have the same subnet, so only the VLANs keep their guests apart.
 NETWORKS = {
