@@ -28,6 +28,7 @@ VALUES = {
     "sf_api_workers": 1,
     "sf_user_id": 64900,
     "sf_settle_seconds": 0,
+    "sf_node_networks": "default=user",  # the test logs in through a forwarded port
     "sf_node_ram_reservation_gb": 0.25,
     "sf_node_cpu_reservation_threads": 0,
     "sf_node_disk_reservation_gb": 0,
