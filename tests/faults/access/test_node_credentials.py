@@ -43,7 +43,7 @@ def test_false_reports_leave_guest_movable(rig):
         with pytest.raises(InvalidRequest):
             node.call(resize.follow, node_id, uuid, "", rig.instance(uuid).updated_at_us, GuestSizes(size, size))
     for fields in (
-        {"machines": ("q" * 40_000,)},
+        {"machines": ("q" * guests.ABILITIES_CHARACTERS_MAX,)},
         {"landing": MigrationEndpoint(uri="qemu+tls://n1/system?pkipath=/a;b=1")},
     ):
         with pytest.raises(InvalidRequest):
