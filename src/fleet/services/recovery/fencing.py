@@ -146,7 +146,12 @@ def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
         return InstanceState.ERROR
     if any(STALE_MEMORY in operation.params for operation in queue):
         return STALE_MEMORY
-    if instance.state is not InstanceState.CREATING:
+    # Without a stop before it, a start would only have resumed the paused rescue system.
+    only_resumes = instance.is_in_rescue and not any(
+        operation.kind in {OperationKind.STOP, OperationKind.END_RESCUE} and operation.cancel_requested_at is None
+        for operation in queue
+    )
+    if instance.state is not InstanceState.CREATING and not only_resumes:
         for operation in reversed(queue):
             state = KINDS[operation.kind].lost_as
             if state is not None and operation.cancel_requested_at is None:
