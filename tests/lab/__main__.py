@@ -1,4 +1,4 @@
-"""`./dev lab up|ssh|sync|down`: keep the lab for work by hand. See CONTRIBUTING.md."""
+"""`./dev lab up|ssh|sync|down`: keep the lab for work by hand. See README.md in this folder."""
 
 import argparse
 import os

@@ -7,7 +7,7 @@ release = fleet.__version__
 extensions = ["myst_parser", "sphinxcontrib.mermaid", "tools.site.contents"]
 
 root_doc = "docs/README"
-include_patterns = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**.md", "tests/vectors/README.md"]
+include_patterns = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**.md", "tests/*/README.md"]
 exclude_patterns = [".*", "build", "var"]
 highlight_language = "none"
 smartquotes = False  # it would turn the two hyphens of an option into a dash
