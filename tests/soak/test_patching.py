@@ -51,6 +51,7 @@ def test_check_mode_names_packages_and_pinned_guests_and_changes_nothing(site):
 
     output = Patching(site, "--check").finish()
 
+    assert output.count("changed=0") == len(site.hosts)
     assert "Inst probe [1]" in output
     assert "pinned" in output
     assert everywhere(site, f"{BOOT_ID}; {VERSION}") == before

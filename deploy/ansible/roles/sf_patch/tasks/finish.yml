@@ -3,6 +3,7 @@
   ansible.builtin.file:
     path: "{{ sf_patch_note }}"
     state: absent
+  when: not ansible_check_mode
 
 - name: Compare the running kernel with the installed kernels
   ansible.builtin.command:
