@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
+from fleet.agent.release_watch import UNREACHABLE, ReleaseWatch
 from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
@@ -104,6 +105,13 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(migrate.abort, why))
     attempt.worker.free_slot()  # a copy can take hours, and has its own limit
     attempt.fault("worker_before_hypervisor_migrate")
+    watch = ReleaseWatch(attempt)
+
+    def cancelled() -> bool:
+        if is_offline or job.landing is None or attempt.cancelled():
+            return True
+        return _arrives_held(attempt, job) and watch.must_give_up()
+
     # The driver is called even without a destination, because the guest may have left in an earlier attempt.
     spec = MigrationSpec(
         attempt.instance_uuid,
@@ -112,7 +120,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         pools=frozenset(attempt.leased.pools),
         shared_pools=job.shared_pools,
         progress=attempt.progress,
-        cancelled=lambda: is_offline or job.landing is None or attempt.cancelled(),
+        cancelled=cancelled,
         uefi_code=job.uefi_code,
         hardware=job.hardware,
         is_offline=is_offline,
@@ -130,7 +138,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     except HypervisorError as error:
         if error.transient:  # retried without limit: only this node knows whether the guest is still here
             return attempt.retry(error.detail)
-        return _not_sent(attempt, job, error)
+        return _not_sent(attempt, job, refused(UNREACHABLE) if watch.has_failed else error)
     attempt.fault("worker_after_hypervisor_migrate")
     if _arrives_held(attempt, job):
         with logged_errors(_log, "guest.not_resumed", instance_id=attempt.instance_uuid):  # `_settle` repeats it

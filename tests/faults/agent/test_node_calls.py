@@ -118,7 +118,13 @@ def test_migration_needs_both_nodes(rig: Rig) -> None:
     for node, forbidden, (allowed, *result) in (
         (
             destination,
-            [*skips, (migrate.sent,), (migrate.source_restarted, ""), (sleep.restored, None)],
+            [
+                *skips,
+                (migrate.ping_destination,),
+                (migrate.sent,),
+                (migrate.source_restarted, ""),
+                (sleep.restored, None),
+            ],
             [migrate.prepared],
         ),
         (source, [*skips, (migrate.prepared,)], [migrate.sent]),
