@@ -7,6 +7,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Thread
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
@@ -18,6 +19,7 @@ from fleet.agent.drivers import (
     reservations_of,
     simulated_drivers,
 )
+from fleet.agent.panics import PanicWatch
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths
@@ -39,6 +41,8 @@ def options(parser: argparse.ArgumentParser) -> None:
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     measurer: Measurer = daemon.prepared
+    if isinstance(measurer, RealNode) and measurer.is_hypervisor and not daemon.once:  # it needs no control plane
+        Thread(target=PanicWatch(measurer.hypervisor).run, args=(daemon.stop,), name="panics", daemon=True).start()
     if settings.database_url:
         if not daemon.options.simulated:
             log_how_to_switch()

@@ -9,15 +9,23 @@ A guest with a panic device halts when it reports a panic. libvirt has no action
 | has none, and is adopted    | stays as its own definition wants it | paused                               |
 
 The policy is read from the domain's record, so that a guest can also continue while the control plane is down.
+While the worker is down, `sf-resources` lets it continue (`PanicWatch`).
 """
+
+from contextlib import suppress
+from threading import Event
+from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.telemetry import get_logger, logged_errors
+
+LOOK_SECONDS: Final = 20.0
 
 _log = get_logger(__name__)
 
@@ -41,8 +49,42 @@ def handle(control: ControlPlane, driver: Hypervisor, guest: Guest, domain: Doma
 
 def resume_unreported(driver: Hypervisor) -> None:
     """Let the guests without a policy continue although the control plane does not answer."""
-    for domain in driver.domains():
-        if domain.state is DomainState.CRASHED and domain.owned and not domain.adopted and not domain.restarts:
-            _log.error("guest.panicked", instance_id=domain.uuid)
-            with logged_errors(_log, "guest.not_resumed", instance_id=domain.uuid):
-                driver.end_panic(domain.uuid, resume=True)
+    for uuid in _halted(driver):
+        _resume(driver, uuid)
+
+
+class PanicWatch:
+    """Resumes a guest that is halted at two looks in a row. A worker that runs comes first, and reports the panic."""
+
+    def __init__(self, driver: Hypervisor) -> None:
+        self._driver = driver
+        self._domain_set: frozenset[str] = frozenset()
+        self._halted: set[str] = set()
+
+    def run(self, stop: Event) -> None:
+        while not stop.wait(LOOK_SECONDS):
+            # The node's sample reports a libvirt that does not answer.
+            with logged_errors(_log, "guests.unknown", "guests.broke"), suppress(HypervisorError):
+                self.look()
+
+    def look(self) -> None:
+        domain_set = self._driver.domain_set()  # it is cached, so an idle node makes no call to libvirt
+        if domain_set == self._domain_set and not self._halted:
+            return
+        halted = _halted(self._driver)
+        for uuid in halted & self._halted:
+            _resume(self._driver, uuid)
+        self._domain_set = domain_set
+        self._halted = halted
+
+
+def _halted(driver: Hypervisor) -> set[str]:
+    """Return the panicked guests that have no policy."""
+    crashed = (domain for domain in driver.domains() if domain.state is DomainState.CRASHED)
+    return {domain.uuid for domain in crashed if domain.owned and not domain.adopted and not domain.restarts}
+
+
+def _resume(driver: Hypervisor, uuid: str) -> None:
+    _log.error("guest.panicked", instance_id=uuid)
+    with logged_errors(_log, "guest.not_resumed", instance_id=uuid):
+        driver.end_panic(uuid, resume=True)

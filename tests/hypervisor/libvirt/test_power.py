@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from fleet.agent.panics import PanicWatch
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.domain import DomainState, PauseReason, StopCause
@@ -38,7 +39,10 @@ def test_panicked_guest_can_reboot_by_itself_or_be_started_anew(nodes, tiny_imag
     await_state(node, DomainState.CRASHED)
     assert not driver.has_rebooted(UUID)
 
-    driver.end_panic(UUID, resume=True)
+    watch = PanicWatch(driver)
+    watch.look()
+    assert node.states() == {UUID: DomainState.CRASHED}  # a worker gets the time to report it
+    watch.look()
     wait_until(lambda: driver.has_rebooted(UUID), seconds=SECONDS_MAX, what="the guest reboots")
     await_state(node, DomainState.CRASHED)
 

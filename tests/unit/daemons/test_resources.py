@@ -1,0 +1,34 @@
+"""The start of `sf-resources`."""
+
+from threading import Event
+from unittest.mock import Mock
+
+from daemons import resources
+from fleet.agent import panics
+from fleet.agent.sampler import RealNode
+from fleet.model.domain import DomainState
+
+
+def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
+    def crashed(uuid, **fields):
+        defaults = {"owned": True, "adopted": False, "restarts": False}
+        return Mock(uuid=uuid, state=DomainState.CRASHED, **(defaults | fields))
+
+    def wait_in_vain(_what, _ping):
+        stop.wait(30)
+        stop.set()
+        return False
+
+    stop = Event()
+    driver = Mock()
+    others = [crashed("foreign", owned=False), crashed("adopted", adopted=True), crashed("policy", restarts=True)]
+    driver.domains.return_value = [*others, crashed("plain")]
+    driver.end_panic.side_effect = lambda _uuid, resume: stop.set()
+    daemon = Mock(prepared=Mock(RealNode, hypervisor=driver, is_hypervisor=True), once=False, stop=stop)
+    daemon.wait_for.side_effect = wait_in_vain
+    monkeypatch.setattr(panics, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(resources, "NodeApiClient", Mock())
+
+    resources.serve(Mock(database_url=""), daemon)
+
+    driver.end_panic.assert_called_once_with("plain", resume=True)
