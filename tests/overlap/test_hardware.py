@@ -232,6 +232,15 @@ def test_a_start_names_what_the_host_has_lost(world, kind, missing):
     assert missing in instance(world).error
 
 
+def test_a_rescue_gets_other_cores_and_its_disk_stays_charged(world):
+    do(world, "pool n1 nfs; create_with a dedicated; power a stop; settle; move_disk a root; settle")
+    do(world, "power_off n1; equip n1 renumbered; power_on n1; rescue a; settle")
+    assert guest(world).is_in_rescue
+    assert hardware(world).cores[0][0] >= 20
+    charged = {holding.name: holding.amount for holding in holdings(world, "a")}
+    assert charged["pool/bulk"] == instance(world).disk_gb + instance(world).rescue.disk_gb
+
+
 @pytest.mark.parametrize(("layout", "state"), [("renumbered", "running"), ("no-smt", "sleeping")])
 def test_a_sleeping_guest_wakes_only_on_cores_of_the_same_size(world, layout, state):
     do(world, "create_with a dedicated sleepy; settle; run n1 idleness; wait 70; run n1 idleness; settle")

@@ -1,5 +1,7 @@
 """Starting a guest on the hardware of its charge (`services/operations/hardware.py`)."""
 
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from fleet.agent import update
@@ -15,24 +17,26 @@ QUESTIONS_MAX: Final = 40  # they outlast the minute between two samples
 
 
 def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
-    """Start or restore the guest, on other cores and pages if the host has lost its own."""
+    """Start or restore the guest's own system."""
+    boot(attempt, equipment, partial(attempt.driver.start, attempt.instance_uuid, attempt.start_progress))
+
+
+def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Callable[[], None]) -> None:
+    """The guest gets other cores and pages if the host has lost its own."""
     try:
-        _start_with(attempt, equipment)
+        _equip(attempt, equipment)
+        power_on()
     except HypervisorError as error:
         if error.fault is not Fault.HARDWARE_CHANGED or equipment is None or _has_process(attempt):
             raise
         replacement = _await_replacement(attempt, error.detail)
         if replacement is None:
             raise
-        _start_with(attempt, replacement)
+        _equip(attempt, replacement)
+        power_on()
 
 
-def _start_with(attempt: OperationAttempt, equipment: Equipment | None) -> None:
-    equip(attempt, equipment)
-    attempt.driver.start(attempt.instance_uuid, attempt.start_progress)
-
-
-def equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     if equipment is not None:
         if equipment.problem is not None:
             fault = Fault.HARDWARE_CHANGED if equipment.is_replaceable else Fault.REFUSED

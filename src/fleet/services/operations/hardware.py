@@ -20,7 +20,8 @@ from fleet.model.hardware import Assignment, is_device, is_lost, is_replaceable,
 from fleet.model.lifecycle import OperationKind, Origin
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import CORES, noun_of
-from fleet.model.supply import Holding, Supply, held_of, resource_of
+from fleet.model.storage_pools import pool_of
+from fleet.model.supply import Holding, Supply, held_of, needs_keeping, resource_of
 from fleet.services.operations.held_operation import HeldOperation, Text, operation_call
 
 
@@ -72,6 +73,7 @@ def _problem_of(holding: Holding, offered: Sequence[Supply]) -> str | None:
     OperationKind.REBOOT,
     OperationKind.RESIZE,
     OperationKind.MIGRATE,
+    OperationKind.RESCUE,
     *DISK_KINDS,
 )
 def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float) -> Equipment | None:
@@ -101,12 +103,15 @@ def _replacing(operation: HeldOperation, instance: InstanceView, charge: Charge,
     body = {**instance.request, **instance.size._asdict()}
     if instance.sleeping:
         body["threads_per_core"] = Assignment.of(charge.holdings).threads_per_core
+    needs = [need for need in PlacementRequest.model_validate(body).resource_needs if pool_of(need.name) is None]
+    # The request lacks the temporary disk of a rescue, and the second copy of a disk that is being moved.
+    in_pools = [holding for holding in charge.holdings if pool_of(holding.name) is not None]
     replacement = ReplaceHardware(
         instance_uuid=instance.uuid,
         namespace=instance.namespace,
         node_id=charge.node_id,
         amounts=charge.amounts,
-        resources=PlacementRequest.model_validate(body).resource_needs,
+        resources=(*needs, *needs_keeping(in_pools)),
     )
     return Plan(
         charge=replacement,
