@@ -170,6 +170,16 @@ def _lacks_disk(world: World, instance) -> bool:
     return bool(is_detached or json.loads(instance["unconfirmed_disks"] or "[]"))
 
 
+def _check_rescue(world: World, instance, host, shown: str) -> None:
+    guest = host.guests[instance.uuid]
+    has_rescue_disk = not guest.adopted and host.root_pool(instance.uuid).folders[instance.uuid].has_rescue_disk
+    if has_rescue_disk and instance.rescue is None:  # a disk that could not be removed is given up
+        failed = world.db.rows("SELECT instance_uuid FROM operations WHERE kind = 'end_rescue' AND state = 'failed'")
+        has_rescue_disk = instance.uuid not in {row["instance_uuid"] for row in failed}
+    if not guest.is_in_rescue == has_rescue_disk == (instance.rescue is not None):
+        raise Violation("a rescue differs from the domain", f"{shown}: {instance.rescue}, disk: {has_rescue_disk}")
+
+
 def _check_instance(world: World, instance) -> None:
     shown = f"{instance.name} is {instance.shown_state} on {instance.node} ({instance.error})"
     charges = of_instance(world.db, instance.uuid)
@@ -197,9 +207,7 @@ def _check_instance(world: World, instance) -> None:
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)
         sizes = GuestSizes(size, size)
     data_gb = sum(disk.size_gb for disk in guest.spec.data_disks if disk.pool == guest.spec.pool)
-    has_rescue_disk = not guest.adopted and node.host.root_pool(instance.uuid).folders[instance.uuid].has_rescue_disk
-    if not guest.is_in_rescue == has_rescue_disk == (instance.rescue is not None):
-        raise Violation("a rescue differs from the domain", f"{shown}: {instance.rescue}, disk: {has_rescue_disk}")
+    _check_rescue(world, instance, node.host, shown)
     if instance.rescue is not None:
         data_gb += instance.rescue.disk_gb
     charged = [

@@ -4,16 +4,18 @@ from unittest.mock import patch
 
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.ledger.capacity import disk_moves
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
 from fleet.services.operations import end_rescue
+from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery.fencing import wanted_state
 from tests.support.attempts import finish_operations
 from tests.support.disk_setup import TwoNodes
 from tests.support.rescue_setup import rescue_image
 
 
-def test_failed_removal_records_that_the_rescue_system_is_off(db, tmp_path):
+def test_failed_removal_leaves_a_stopped_guest_that_can_move(db, tmp_path):
     """An instance that stayed `running` would get its broken root started after a crash or a boot of its host."""
     site = TwoNodes(db, tmp_path)
     with site.client:
@@ -28,7 +30,12 @@ def test_failed_removal_records_that_the_rescue_system_is_off(db, tmp_path):
         carry_out(site.worker, removal.uuid)
 
     instance = instances.get(db, site.uuid)
-    assert (instance.state, instance.rescue.is_over) == ("stopped", True)
+    assert (instance.state, instance.rescue) == ("stopped", None)
+    assert operations.get(db, removal.uuid).state == "failed"
+    assert disk_moves.exact_charge(db, instance, instance.disks) is None
+    migrate_instance(site.ctx, instance, None)
+    finish_operations(db, site.worker, site.uuid)
+    assert instances.get(db, site.uuid).node != instance.node
 
 
 def test_fence_starts_the_own_system_only_for_a_start_behind_a_stop(db, tmp_path):

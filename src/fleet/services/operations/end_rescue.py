@@ -9,6 +9,7 @@ It never stops a guest that runs its own system, so it is also safe after a rest
 | a drain or a maintenance                     | their `end_rescue`                              | likewise            |
 | a delete                                     | the delete                                      | likewise            |
 | a fence                                      | the node that returns, and the guest's new node | with the fence      |
+| an `end_rescue` cannot remove the disk       | the guest's next start, rescue or delete        | with that failure   |
 """
 
 from dataclasses import dataclass, replace
@@ -139,13 +140,18 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, is_off: bool) -> 
 
 @operation_call("end_rescue.failed", OperationKind.END_RESCUE)
 def failed(operation: HeldOperation, error: Text, *, is_off: bool) -> WorkResult:
-    """`is_off`: only the disk is left, which must not hold up a start."""
+    """A disk that cannot be removed is given up, or it would hold up the guest's moves and snapshots for ever."""
     ending = operation.ending(error)
 
     def end(instance: InstanceView) -> WorkResult:
-        if not instance.is_in_rescue or instance.state not in PLACEABLE:
+        if instance.rescue is None or instance.state not in PLACEABLE or (instance.is_in_rescue and not is_off):
             return operation.end(*ending)
-        stopped = replace(_as_read(instance), states=PLACEABLE, to_state=InstanceState.STOPPED)
-        return operation.end(*ending, Plan(changes=(rescues.marked_over(stopped, instance),)))
+        change = operation.change(states=PLACEABLE)
+        if instance.is_in_rescue:
+            change = replace(change, to_state=InstanceState.STOPPED)
+        if ending.state is OperationState.FAILED:
+            return operation.end(*ending, with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True))
+        over = rescues.marked_over(replace(change, as_of_us=instance.updated_at_us), instance)
+        return operation.end(*ending, Plan(changes=(over,)))
 
-    return end_as_read(operation, end) if is_off else operation.end(*ending)
+    return end_as_read(operation, end)
