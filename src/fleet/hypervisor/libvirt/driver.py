@@ -419,8 +419,11 @@ class LibvirtHypervisor(Hypervisor):
         if definition is None or not definition.nvram or definition.domain.pool not in self.pools.names:
             return
         root = self._storage.volumes(uuid, definition.domain.pool)
-        if not root.folder_is_in_pool and root.pool not in self.pools.stalled() and self.pools.is_online(root.pool):
-            with suppress(TimeoutError):  # it goes on in the background
+        with suppress(TimeoutError):  # it goes on in the background
+            if root.folder_is_in_pool:
+                if Path(definition.nvram).parent != root.folder:
+                    self._saving.run(partial(moved_variables.copy_changes, self._link, self._storage, definition))
+            elif root.pool not in self.pools.stalled() and self.pools.is_online(root.pool):
                 self._saving.run(partial(saved_variables.save_changes, root, Path(definition.nvram)))
 
     def has_local_variables(self, uuid: str, root_pool: str) -> bool:

@@ -1,5 +1,6 @@
 """Moves of a root disk that has an image, on real QEMU. `agent/test_move_disk.py` kills the worker."""
 
+import os
 import resource
 from dataclasses import replace
 from pathlib import Path
@@ -186,6 +187,18 @@ def test_variables_that_are_written_after_the_move_follow_at_the_next_start(driv
 
     assert files(tmp_path, VARIABLES) == ["guests"]
     assert read_variables(variables.parent).endswith(b"late")
+
+
+def test_variables_of_a_running_guest_are_kept_current_for_an_evacuation(driver, host_packages, tmp_path):
+    driver.create(uefi_guest(driver, host_packages, tmp_path))
+    move_root(driver, UUID, "bulk")
+    with (tmp_path / "guests" / UUID / VARIABLES).open("r+b") as variables:
+        variables.seek(-4, os.SEEK_END)
+        variables.write(b"late")
+
+    driver.save_variables(UUID)
+
+    assert read_variables(tmp_path / "bulk" / UUID).endswith(b"late")
 
 
 def test_running_guest_migrates_after_its_move(driver, libvirt_host, host_packages, tmp_path, request):

@@ -5,6 +5,7 @@ libvirt cannot move them under a running guest, so QEMU keeps writing to the *ol
 | when                                     | the file beside the root disk | the old file                    |
 |------------------------------------------|-------------------------------|---------------------------------|
 | the switch; a fork or a snapshot         | is copied from the old file   | stays                           |
+| each report, while the guest runs        | likewise                      | stays                           |
 | the next start; a stopped guest's move   | likewise, and is then defined | is deleted                      |
 | a migration                              | likewise, on the destination  | is deleted                      |
 | an evacuation; the old pool is offline   | is used as it is              | its later changes are lost      |
@@ -47,6 +48,24 @@ def follow_root(link: LibvirtConnection, storage: GuestStorage, uuid: str) -> No
     definition = link.on_domain(uuid, link.definition)
     if definition is not None and _is_behind(storage, definition):
         link.on_domain(uuid, follow, START_SECONDS, lane=Lane.GUEST)
+
+
+def copy_changes(link: LibvirtConnection, storage: GuestStorage, definition: ParsedDomain) -> None:
+    """Keep the file beside the root disk current, for an evacuation."""
+    guest = definition.domain
+    old = _old_volumes(storage, definition)
+    if old is None or not storage.pools.is_online(guest.pool):
+        return
+    folder = storage.variables_folder(guest.uuid, guest.disks)
+
+    def copy(domain: Any) -> None:
+        # A start, a restore or the destination of a migration may use that file.
+        is_undisturbed = domain.isActive() and domain.jobInfo()[0] == link.libvirt.VIR_DOMAIN_JOB_NONE
+        if is_undisturbed and link.definition(domain).nvram == definition.nvram:
+            copy_to(definition, folder)
+
+    if read_variables(old.folder) != read_variables(folder):
+        link.on_domain(guest.uuid, copy, lane=Lane.JOB)
 
 
 def copy_to(definition: ParsedDomain, folder: Path) -> None:
