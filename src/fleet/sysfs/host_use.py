@@ -6,6 +6,7 @@ import re
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -16,12 +17,13 @@ from fleet.sysfs.files import entries_of, target_of, text_of
 IFF_UP: Final = 0x1
 SIOCGIFADDR: Final = 0x8915
 LINK_LOCAL_SCOPE: Final = "20"
+USER_SPACE_DRIVERS: Final = ("uio_pci_generic", "igb_uio")  # unlike vfio-pci, they let libvirt take a device in use
 
 
 def read_host_uses(root: Path) -> dict[str, str]:
     """Return one use for each such address, such as `nvme0n1p2 is mounted at /`."""
     uses: dict[str, str] = {}
-    for device, use in (*_used_disks(root), *_used_interfaces(root)):
+    for device, use in (*_used_disks(root), *_used_interfaces(root), *_driven_from_user_space(root)):
         # A device's path has all that it depends on. A virtual function lies beside its card, not below it.
         for address in filter(ADDRESS.fullmatch, device.resolve().parts):
             uses.setdefault(address, use)
@@ -36,6 +38,7 @@ def _used_disks(root: Path) -> Iterator[tuple[Path, str]]:
     # These also show the mounts that a daemon's sandbox hides, and every member of a btrfs.
     patterns = ("ext4/*", "xfs/*", "f2fs/*", "btrfs/*/devices/*")
     mounted = {entry.name for pattern in patterns for entry in (root / "sys/fs").glob(pattern)}
+    writers = _device_writers(root)
     for block in entries_of(blocks):
         number = text_of(block / "dev")
         if number in mount_points:
@@ -48,6 +51,8 @@ def _used_disks(root: Path) -> Iterator[tuple[Path, str]]:
             use = f"is part of {text_of(holders[0] / 'dm/name') or holders[0].name}"
         elif pool := _imported_zfs_pool(root, number):
             use = f"is part of the ZFS pool {pool}"
+        elif block.name in writers:  # such as a raw OSD of Ceph, or a foreign guest
+            use = f"is open in the process {writers[block.name]}"
         else:
             continue
         paths = [block]
@@ -56,6 +61,40 @@ def _used_disks(root: Path) -> Iterator[tuple[Path, str]]:
             paths += blocks.glob(f"{namespace[1]}c*{namespace[2]}")
         for path in paths:
             yield path, f"{block.name} {use}"
+
+
+def _device_writers(root: Path) -> dict[str, str]:
+    """Return a program that has it open for writing, by the name of a device. Readers such as udev come and go.
+
+    Only root sees all processes. That suffices for the role and `fleet node check`, which vet the device file.
+    """
+    writers: dict[str, str] = {}
+    for process in entries_of(root / "proc"):
+        if not process.name.isdigit():
+            continue
+        with suppress(OSError):  # it has ended, or is another user's
+            for descriptor in entries_of(process / "fd"):
+                if device := _written_device(process, descriptor):
+                    writers.setdefault(device, text_of(process / "comm"))
+    return writers
+
+
+def _written_device(process: Path, descriptor: Path) -> str | None:
+    try:
+        file = descriptor.readlink()
+    except OSError:  # it was closed meanwhile
+        return None
+    if not file.is_relative_to("/dev"):
+        return None
+    flags = re.search(r"flags:\s+([0-7]+)", text_of(process / "fdinfo" / descriptor.name))
+    return file.name if flags and int(flags[1], 8) & (os.O_WRONLY | os.O_RDWR) else None
+
+
+def _driven_from_user_space(root: Path) -> Iterator[tuple[Path, str]]:
+    for driver in USER_SPACE_DRIVERS:
+        for entry in entries_of(root / "sys/bus/pci/drivers" / driver):
+            if ADDRESS.fullmatch(entry.name):
+                yield entry, f"it is bound to {driver}, as for DPDK or SPDK"
 
 
 def _imported_zfs_pool(root: Path, device_number: str) -> str | None:

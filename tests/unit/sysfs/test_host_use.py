@@ -1,9 +1,12 @@
 """Which devices the host uses itself."""
 
+import os
+from pathlib import Path
+
 import pytest
 
 from fleet.sysfs.host_use import has_ipv4_address, read_host_uses
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.sysfs_tree import BUS, SysfsTree
 
 DISK = "0000:3b:00.0"
 CARD = "0000:18:00.0"
@@ -31,6 +34,28 @@ def test_disk_in_use_names_only_its_controller(tmp_path, multipath, file, conten
     tree.write(file, content.replace("NUMBER", number))
 
     assert read_host_uses(tmp_path) == {DISK: f"nvme1n1p1 {use}"}
+
+
+@pytest.mark.parametrize(("mode", "is_used"), [("rb", False), ("wb", True), ("r+b", True)])
+def test_raw_disk_is_in_use_while_a_process_can_write_to_it(tmp_path, mode, is_used):
+    """This process is real, and /dev/zero stands in for the disk."""
+    SysfsTree(tmp_path).link("sys/class/block/zero", f"{BUS}/{DISK}/block/zero")
+    process = Path(f"/proc/{os.getpid()}")
+    (tmp_path / "proc").mkdir(exist_ok=True)
+    (tmp_path / "proc/7").symlink_to(process)
+    use = f"zero is open in the process {(process / 'comm').read_text().strip()}"
+
+    with Path("/dev/zero").open(mode):
+        assert read_host_uses(tmp_path) == ({DISK: use} if is_used else {})
+    assert read_host_uses(tmp_path) == {}
+
+
+def test_device_with_a_driver_in_user_space_is_in_use(tmp_path):
+    tree = SysfsTree(tmp_path)
+    tree.link(f"sys/bus/pci/drivers/uio_pci_generic/{DISK}", f"{BUS}/{DISK}")
+    tree.link(f"sys/bus/pci/drivers/vfio-pci/{CARD}", f"{BUS}/{CARD}")
+
+    assert read_host_uses(tmp_path) == {DISK: "it is bound to uio_pci_generic, as for DPDK or SPDK"}
 
 
 def test_virtual_function_that_is_merely_up_is_not_in_use(tmp_path):
