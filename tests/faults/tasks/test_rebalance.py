@@ -15,13 +15,13 @@ from fleet.cli.app import run
 from fleet.cli.refusal_text import remedy_lines
 from fleet.client import Client, Response
 from fleet.ledger.nodes import node_registry, spawns
-from fleet.ledger.records import deadlines, instances, tasks
+from fleet.ledger.records import cluster_config, deadlines, instances, tasks
 from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest
 from fleet.model.task import TaskKind
 from fleet.services.backtest import window
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.tasks import make_room, planned_moves, rebalance, runner, steps
+from fleet.services.tasks import loss_report, make_room, planned_moves, rebalance, runner, steps
 from tests.faults.operation_steps import carry_on, running
 from tests.faults.planned_cluster import Cluster
 from tests.faults.rig import assert_made_once
@@ -69,6 +69,28 @@ def test_a_run_without_a_minimum_gain_evens_out_the_resource_that_is_not_the_ful
     task = fleet.finish(fleet.post("/rebalance", 202, min_gain=0)["id"])
 
     assert (states(task), task["reached"]["cpu_spread"], task["reached"]["memory_spread"]) == (["done"] * 2, 0, 0)
+
+
+@pytest.mark.parametrize("is_planned_without_reserve", [False, True])
+def test_a_run_leaves_a_node_for_the_restart_of_a_large_guest(fleet: Cluster, is_planned_without_reserve: bool) -> None:
+    for _ in range(3):
+        running(fleet, "n1", cpus=32)
+    fleet.fill(n2=[20] * 4)  # evened out, n2 and n3 could restart only one guest of n1 each
+    if not is_planned_without_reserve:
+        keep_reserve(fleet)
+    started = fleet.post("/rebalance", 202)
+    keep_reserve(fleet)
+
+    task = fleet.finish(started["id"])
+
+    losses = loss_report.report(fleet.context, "node", 3)["items"]
+    assert all(restart["to"] for loss in losses for restart in loss["instances"])
+    assert states(task) == (["done", "skipped"] if is_planned_without_reserve else ["done"])
+
+
+def keep_reserve(fleet: Cluster) -> None:
+    cluster_config.store(fleet.db, "SURVIVE", "node")
+    fleet.context.configuration.forget()
 
 
 def states(task: dict[str, Any]) -> list[str]:

@@ -2,6 +2,7 @@
 
 A move that evens out the load lowers the unevenness, by an amount that is its *benefit*. Unless the minimum gain is 0,
 it also has that gain and lowers the imbalance. Its destination stays clear of pressure, so that it undoes no relief.
+Under `SURVIVE=node` it also strands no guest: evenly spread room can leave no node for the restart of a large one.
 
 The planner works in rounds, and each round begins with the move that has the largest benefit. A short plan takes only
 that one. A long plan adds the moves between other nodes that are nearly as good, so that the stages run once per round
@@ -13,7 +14,7 @@ wait for the moves that only even out the load.
 """
 
 from collections import defaultdict
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -31,6 +32,8 @@ MISSES_MAX: Final = 256  # instances in a row for which a round has no good dest
 REVISIONS_MAX: Final = 8
 RANKINGS_MAX: Final = 512  # bounds the memory if nearly every instance has its own shape
 BEYOND_ALL: Final = 2**62  # costs and loads
+
+Strands = Callable[[Iterable[PlannedMove]], bool]  # whether these moves together leave a guest without a restart
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,10 +54,15 @@ class RebalancePlan:
 
 
 def plan_rebalance(
-    layout: Layout, *, min_gain_percent: float, max_moves: int, readings: Mapping[str, Reading] | None = None
+    layout: Layout,
+    *,
+    min_gain_percent: float,
+    max_moves: int,
+    readings: Mapping[str, Reading] | None = None,
+    strands: Strands | None = None,
 ) -> RebalancePlan:
     """Apply moves to `layout` until none repairs a rule or evens out the load."""
-    planner = _Planner(layout, min_gain_percent, max_moves, readings or {})
+    planner = _Planner(layout, min_gain_percent, max_moves, readings or {}, strands)
     planner.extend()
     for _ in range(REVISIONS_MAX):
         if len(planner.moves) >= max_moves:
@@ -107,11 +115,17 @@ class _Planner:
     """
 
     def __init__(
-        self, layout: Layout, min_gain_percent: float, max_moves: int, readings: Mapping[str, Reading]
+        self,
+        layout: Layout,
+        min_gain_percent: float,
+        max_moves: int,
+        readings: Mapping[str, Reading],
+        strands: Strands | None,
     ) -> None:
         self._layout = layout
         self._min_gain = min_gain_percent
         self._max_moves = max_moves
+        self._strands = strands
         self._loads = Loads(layout)
         self._cpu_demand = CpuDemand(layout, readings, is_cautious=False)
         self.moves: list[tuple[int, int]] = []  # instance and destination
@@ -271,9 +285,17 @@ class _Planner:
         for to in layout.within_rules(instance, nodes)[:DESTINATIONS_TRIED_MAX].tolist():
             if not layout.has_shared_room(instance, to):
                 continue
-            if self._loads.suits_imbalance(source, to, size, self._min_gain) and not layout.disturbs(instance, to):
+            if not self._loads.suits_imbalance(source, to, size, self._min_gain) or layout.disturbs(instance, to):
+                continue
+            if self._strands is None or not self._strands(self._moves_with(instance, to)):
                 return to, int(relief - self._loads.cost(to, size))
         return None
+
+    def _moves_with(self, instance: int, to: int) -> Iterator[PlannedMove]:
+        """Lazy, because a long plan outlasts the time for proofs."""
+        destinations = dict(self.moves) | {instance: to}
+        for moved, destination in destinations.items():
+            yield self._layout.planned(moved, destination, "")
 
     def _ranking(self, instance: int) -> _Ranking:
         shape = self._layout.shape(instance)

@@ -10,7 +10,7 @@ The last two are *tight*: every later proof must have seen them, so they take tu
 `placement/moves/margins.py` explains the bound and its window.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -320,7 +320,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
     return own + ([UPDATE_WARNINGS[Unproven.STRANDS_ANOTHER]] if stranded - {before.uuid} else [])
 
 
-def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool:
+def may_strand(ctx: Context, moves: Iterable[PlannedMove], began: float) -> bool:
     """Whether these moves together strand an instance, or no proof of the opposite is found in time."""
     cache = ctx.guest_cache
     if ctx.elapsed() >= began + PLANNING_SECONDS or not cache.lock.acquire(timeout=PLANNING_SECONDS):

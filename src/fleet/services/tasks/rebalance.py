@@ -3,6 +3,7 @@
 | what happens to a move                                    | the move | the run                              |
 |-----------------------------------------------------------|----------|--------------------------------------|
 | it no longer helps, would break a rule, or is refused     | skipped  | continues                            |
+| it is no repair, and may strand a guest (`SURVIVE=node`)  | skipped  | continues                            |
 | its migration is cancelled, or its instance deleted       | skipped  | continues                            |
 | its migration fails                                       | failed   | continues, and ends as failed        |
 | it is the last of its plan, and no migration is under way |          | plans again, until a plan is empty   |
@@ -10,16 +11,18 @@
 Every run ends: it has at most `PLANS_MAX` plans, and begins at most one migration for each instance.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import asdict, replace
 from typing import Final
 
 from fleet.ledger.records import instances, rebalancing, tasks
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.loads import Loads
-from fleet.placement.moves.rebalance import plan_rebalance
+from fleet.placement.moves.rebalance import Strands, plan_rebalance
 from fleet.services.base.context import Context
+from fleet.services.scheduling import survival_proof
 from fleet.services.tasks import planned_moves, rebalance_check, steps
 
 MOVES_MAX: Final = 10_000
@@ -45,7 +48,10 @@ def preview(
     frame = ctx.views.peek().frame
     survey = planned_moves.Survey(ctx, frame, resting)
     readings = planned_moves.readings(ctx, frame)
-    plan = plan_rebalance(survey.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings)
+    strands = _stranding_check(ctx) if config.survive == "node" else None
+    plan = plan_rebalance(
+        survey.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings, strands=strands
+    )
     moves = survey.moves(plan.moves)
     return Task(
         kind=TaskKind.REBALANCE,
@@ -68,6 +74,18 @@ def preview(
         reason="" if moves else _no_move(min_gain),
         by=by,
     )
+
+
+def _stranding_check(ctx: Context) -> Strands:
+    """Once the time for proofs is over, the plan takes every move. Each is proven when it starts."""
+    began = ctx.elapsed()
+    advising = replace(ctx, guest_cache=ctx.advice_guest_cache)  # no admission waits for a plan
+
+    def strands(moves: Iterable[PlannedMove]) -> bool:
+        is_unproven = survival_proof.may_strand(advising, moves, began)
+        return is_unproven and ctx.elapsed() < began + survival_proof.PLANNING_SECONDS
+
+    return strands
 
 
 def step(ctx: Context, task: Task) -> None:
@@ -124,7 +142,7 @@ def _start_moves(ctx: Context, task: Task) -> None:
         elif objection.awaits_figures:
             steps.save(ctx, task, replace(move, retry_at=task.read_at + planned_moves.RETRY_SECONDS * 10**6))
             return
-        elif objection.is_about_rules and under_way:
+        elif objection.may_pass and under_way:
             return
         else:
             steps.save(ctx, task, replace(planned_moves.unrefused(move), state=MoveState.SKIPPED, why=objection.why))

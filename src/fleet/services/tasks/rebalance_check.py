@@ -1,4 +1,4 @@
-"""Reads what one move of a rebalance depends on, just before it starts. Other instances are not read."""
+"""Reads what one move of a rebalance depends on, just before it starts. Only `SURVIVE=node` needs all guests."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -14,9 +14,10 @@ from fleet.model.task import Move, Task, TaskKind
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves import recheck
-from fleet.placement.moves.layout import Layout, Resident
+from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.placement.moves.relief import Obstacle
 from fleet.services.base.context import Context
+from fleet.services.scheduling import survival_proof
 from fleet.services.tasks import relief
 from fleet.services.tasks.planned_moves import TIMER, Survey, readings
 
@@ -26,7 +27,7 @@ _NO_REQUEST: Final = PlacementRequest(cpus=1, memory_mb=1)  # a neighbour's reco
 @dataclass(frozen=True, slots=True)
 class Objection:
     why: str
-    is_about_rules: bool = False  # it may pass when the moves under way have ended
+    may_pass: bool = False  # when the moves under way have ended
     awaits_figures: bool = False  # the move cannot be judged yet
 
 
@@ -79,7 +80,14 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     without_migrating = Layout(frame, [mover, *settled], survey.groups)
     for view, at in ((layout, instance), (without_migrating, 0)):
         if why := recheck.why_harmful(view, at, to, is_repair=bool(owner_uuid)):
-            return Objection(why, is_about_rules=True)
+            return Objection(why, may_pass=True)
+    is_for_balance = not owner_uuid and not task.details.get("relieve")  # a relief's planner has made the proof
+    return _reserve_objection(ctx, layout.planned(instance, to, move.why)) if is_for_balance else None
+
+
+def _reserve_objection(ctx: Context, move: PlannedMove) -> Objection | None:
+    if ctx.configuration().survive == "node" and survival_proof.may_strand(ctx, [move], ctx.elapsed()):
+        return Objection("the move is not proven to keep the failure reserve (SURVIVE=node)", may_pass=True)
     return None
 
 
