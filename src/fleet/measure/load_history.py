@@ -2,6 +2,7 @@
 
 Each file is a ring with one record for each minute of the day: the minute's Unix time, then the figures, with NaN for
 an unknown one. So a file is bounded, a minute costs one small write, and a stale record is known by its time.
+The file of a guest that has left stays until all its records are stale, because the guest may have migrated.
 """
 
 import math
@@ -36,7 +37,7 @@ class LoadHistory:
         self._recorded_at = -math.inf
 
     def record(self, sample: NodeSample) -> None:
-        """Give its figures to each minute whose middle has passed since the last sample, and forget departed guests."""
+        """Give its figures to each minute whose middle has passed since the last sample."""
         now = self._clock()
         since = self._recorded_at if now - self._recorded_at <= WINDOW_SECONDS_MAX else now
         self._recorded_at = now
@@ -44,7 +45,7 @@ class LoadHistory:
         if "domains" not in sample.failed:
             kept = {NODE_FILE, *(domain.uuid for domain in sample.domains)}
             for file in self._folder.iterdir():
-                if file.name not in kept:
+                if file.name not in kept and file.stat().st_mtime < now - DAY:
                     file.unlink()
         for minute in range(round(since / MINUTE), round(now / MINUTE)):
             _write(self._folder / NODE_FILE, minute * MINUTE, NodeUse.of(sample.metrics))

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 from fleet.cli.commands.top import _row
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import loads, samples
-from fleet.ledger.records import namespaces
+from fleet.ledger.records import events, namespaces
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import WorkerSilent
 from fleet.model.load import GuestLoad
@@ -117,6 +117,23 @@ def test_history_from_a_new_an_old_and_a_broken_worker(db):
         assert (point["at"][:16], point["cpu_use"], point["cpu_wait"]) == ("1970-01-01T00:01", 0.5, None)
         assert "upgrade the node" in client.get(path).json()["detail"]
         assert client.get(path).status_code == 503
+
+
+def test_history_includes_the_node_that_the_guest_has_left_while_that_answers(db):
+    recent = {"minutes": [[120, 0.2], [180, 0.3]], "ten_minutes": [[600, 0.3]]}
+    earlier = {"minutes": [[60, 0.1], [120, 0.9]], "ten_minutes": [[0, 0.1]]}
+    ask = Mock(side_effect=[recent, earlier, recent, WorkerSilent("no answer")])
+    with client_for(replace(two_nodes(db), ask=ask)) as client:
+        uuid = create(client, "a", placement={"node": "n2"})["uuid"]
+        db.unit(lambda conn: events.record(conn, "instance", uuid, "instance migrated", {"previous_node": "n1"}))
+
+        whole = client.get(f"/instances/{uuid}/load").json()
+        without_former = client.get(f"/instances/{uuid}/load").json()
+
+    assert [call.args[1]["node"] for call in ask.call_args_list] == ["n2", "n1"] * 2
+    assert [point["cpu_use"] for point in whole["minutes"]] == [0.1, 0.2, 0.3]
+    assert [point["cpu_use"] for point in whole["ten_minutes"]] == [0.1, 0.3]
+    assert [point["cpu_use"] for point in without_former["minutes"]] == [0.2, 0.3]
 
 
 def test_history_of_a_node_from_a_new_an_old_and_a_missing_one(db):

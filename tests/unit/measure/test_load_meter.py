@@ -94,7 +94,7 @@ def test_host_load_leaves_out_dedicated_cpus_and_absent_files(tmp_path):
     assert NodeLoad.of(sample.metrics) == NodeLoad(1, 0.25, 0, 0, pressure_io=0.1, swap_in_bytes_per_second=page)
 
 
-def test_history_is_bounded_without_gaps_and_leaves_with_its_guest(tmp_path):
+def test_history_is_bounded_without_gaps_and_outlasts_its_guest_by_a_day(tmp_path):
     clock = Mock()
     history = LoadHistory(str(tmp_path), "n1", clock)
     for number in range(1500):
@@ -110,8 +110,13 @@ def test_history_is_bounded_without_gaps_and_leaves_with_its_guest(tmp_path):
     assert found["ten_minutes"][5][1:4] == [pytest.approx(0.5, abs=0.11), None, 64]
     assert next(tmp_path.rglob(UUID)).stat().st_size == 1440 * 64
 
+    file = next(tmp_path.rglob(UUID))
+    os.utime(file, (clock(), clock()))
     restarted.record(NodeSample(0, {}))
-    assert restarted.of_guest(UUID) == {"minutes": [], "ten_minutes": []}
+    assert restarted.of_guest(UUID) == found
+    clock.return_value += DAY + 1
+    restarted.record(NodeSample(0, {}))
+    assert not file.exists()
 
 
 def test_worker_answers_with_the_history_of_its_node(tmp_path):

@@ -64,7 +64,7 @@ class TopAnswer(ResponseModel):
 @router.get("/instances/{uuid}/load", operation_id="instance_load", responses=errors(404, 409))
 @reads_only
 async def instance_load(request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> GuestHistoryAnswer:
-    """Fetch a guest's load over the last hour and day from its node. The history begins anew after a move."""
+    """Fetch a guest's load over the last hour and day from its node, and from those that it has migrated from."""
     threads: ConsoleThreads = request.app.state.console_threads
     async with threads.lookups.hold(caller.namespace):
         view = await run_sync(visible_instance, ctx, caller, uuid)

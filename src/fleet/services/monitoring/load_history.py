@@ -1,7 +1,8 @@
 """The load of a guest or a node over the last hour and day. The node keeps it, and is asked for it."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any, Final, Generic, TypeVar
 
@@ -10,6 +11,7 @@ from pydantic import BaseModel, Field
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.loads import guest_load_of
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
 from fleet.model.figures import whole_or_none
@@ -23,6 +25,9 @@ from fleet.services.operations.submit import require_machine
 
 POINTS_MAX: Final = 200
 UNIX_SECONDS_MAX: Final = 2**33
+KEPT_SECONDS: Final = 86_400
+MIGRATIONS_MAX: Final = 4
+FORMER_NODE_SECONDS: Final = 1  # it may be rebooting, and must not hold up the recent figures
 
 Load = TypeVar("Load")
 
@@ -51,7 +56,34 @@ def of_guest(ctx: Context, instance: InstanceView) -> History[GuestLoad]:
     node = node_registry.get(ctx.database, instance.node) if instance.node else None
     if node is None or instance.state is InstanceState.DELETED:
         raise Conflict(f"the instance is in state {state} and has no load history", state=state)
-    return _fetch(ctx, node, {"load": instance.uuid}, guest_load_of, subject="the instance's node", state=state)
+    history = _fetch(ctx, node, {"load": instance.uuid}, guest_load_of, subject="the instance's node", state=state)
+    wanted = {"load": instance.uuid, "answer_seconds": FORMER_NODE_SECONDS}
+    for former in _former_nodes(ctx, instance):
+        with suppress(Conflict, WorkerUnavailable):  # its part is a gap until it answers again
+            earlier = _fetch(ctx, former, wanted, guest_load_of, subject="a former node", state=state)
+            history = replace(
+                history,
+                minutes=_filled(history.minutes, earlier.minutes),
+                ten_minutes=_filled(history.ten_minutes, earlier.ten_minutes),
+            )
+    return history
+
+
+def _former_nodes(ctx: Context, instance: InstanceView) -> list[NodeView]:
+    """Return the nodes that the guest has left within the time of its history, unless they are missing."""
+    wanted = events.EventFilter(
+        object_type="instance", object_id=instance.uuid, message="instance migrated", since_seconds=KEPT_SECONDS
+    )
+    migrations = events.search(ctx.database, wanted, limit=MIGRATIONS_MAX).events
+    names = {event.payload["previous_node"] for event in migrations} - {instance.node}
+    nodes = node_registry.named(ctx.database, list(names)) if names else []
+    return [node for node in nodes if node.state is not NodeState.MISSING]
+
+
+def _filled(points: list[Point[Load]], others: list[Point[Load]]) -> list[Point[Load]]:
+    """Fill the gaps of `points` with the `others`."""
+    by_time = {point.at_us: point for point in (*others, *points)}
+    return [by_time[at_us] for at_us in sorted(by_time)]
 
 
 def of_node(ctx: Context, node: NodeView) -> History[NodeUse]:

@@ -96,7 +96,7 @@ export function instanceLoad(instance) {
     key: [node, state, cpus, memory].join(),
     read: () => get(`/instances/${uuid}/load`).then(withSubjects, asProblem),
     none: isStarted
-      ? "No figures yet. They begin one or two minutes after a start or a move."
+      ? "No figures yet. They begin one or two minutes after a start."
       : "No figures in this period. Only a running guest has them.",
   });
 }
