@@ -26,7 +26,6 @@ pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy" / "monitoring"
-GUIDE = ROOT / "docs" / "operator" / "monitoring.md"
 RUNBOOK = ROOT / "docs" / "reference" / "alerts.md"
 METRIC = re.compile(r"\b(?:scheduler|fleet|node)_[a-z0-9_]+\b")
 STRING = re.compile(r'"[^"]*"')
@@ -71,12 +70,10 @@ def test_alert_uses_existing_metrics_and_gives_meaning_and_action(rule: Mapping[
     assert rule["annotations"]["runbook"] == f"docs/reference/alerts.md#{rule['alert'].lower()}"
 
 
-def test_alerts_match_runbook_sections_and_index() -> None:
+def test_alerts_match_runbook_sections() -> None:
     sections = re.findall(r"^### (Fleet\w+)$", RUNBOOK.read_text(encoding="utf-8"), re.MULTILINE)
-    indexed = re.findall(r"\[(Fleet\w+)\]", GUIDE.read_text(encoding="utf-8"))
 
     assert sections == [rule["alert"] for rule in rules()]
-    assert indexed == sections
 
 
 def test_codes_and_paths_in_alerts_exist() -> None:

@@ -1,4 +1,4 @@
-"""Installed alert rules outlive their release, so their runbook links must keep leading to the alert."""
+"""Installed alert rules outlive their release, so their runbook links must keep leading to the runbook."""
 
 from pathlib import Path
 
@@ -45,11 +45,12 @@ RELEASED_ALERTS = (
 )
 
 
-def test_released_anchors_lead_on_to_their_alerts() -> None:
-    page = text_of(RELEASED_PAGE)
+def test_released_anchors_lead_on_to_the_runbook() -> None:
+    _, section = text_of(RELEASED_PAGE).split("## Respond to an alert")
 
+    assert "(../reference/alerts.md)" in section
     refuse(
-        f"{RELEASED_PAGE}: the index lacks the anchor or the link of {alert}"
+        f"{RELEASED_PAGE}: the anchor of {alert} is missing"
         for alert in RELEASED_ALERTS
-        if f'<a id="{alert.lower()}"></a>[{alert}](../reference/alerts.md#{alert.lower()})' not in page
+        if f'<a id="{alert.lower()}"></a>' not in section
     )

@@ -69,7 +69,7 @@ class RuleScope:
 
 
 def satisfying(rule: Node, scope: Scope) -> Mask:
-    """Return the nodes that satisfy a rule or a group of rules (docs/reference/limits/placement.md)."""
+    """Return the nodes that satisfy a rule or a group of rules (docs/reference/constraints.md)."""
     if not isinstance(rule, Rule):
         masks = [satisfying(inner, scope) for inner in rule.nodes]
         return reduce(np.logical_or, masks) if isinstance(rule, AnyOf) else reduce(np.logical_and, masks)

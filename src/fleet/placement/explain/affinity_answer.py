@@ -1,6 +1,6 @@
 """Answers "was affinity ignored, or was there no choice?". The keys of the facts are in the reference:
 
-docs/reference/limits/placement.md#the-answer-of---why
+docs/reference/explanations.md#the-answer-of---why
 """
 
 import json
