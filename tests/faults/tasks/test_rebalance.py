@@ -88,6 +88,19 @@ def test_a_run_leaves_a_node_for_the_restart_of_a_large_guest(fleet: Cluster, is
     assert states(task) == (["done", "skipped"] if is_planned_without_reserve else ["done"])
 
 
+def test_making_room_does_not_close_the_only_node_that_could_restart_a_guest(fleet: Cluster) -> None:
+    running(fleet, "n1", affinity={"require_without_tag": ["role=web"]})
+    fleet.fill({"role": "web"}, n2=[20] * 4)
+    request = InstanceRequest.model_validate({**LARGE, "placement": {"node": "n2"}})
+    assert [move.destination for move in make_room.preview(fleet.context, "system", request).moves] == ["n3"]
+    keep_reserve(fleet)
+
+    task = make_room.preview(fleet.context, "system", request)
+
+    assert not task.moves
+    assert "failure reserve" in task.reason
+
+
 def keep_reserve(fleet: Cluster) -> None:
     cluster_config.store(fleet.db, "SURVIVE", "node")
     fleet.context.configuration.forget()

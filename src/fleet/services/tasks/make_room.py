@@ -20,6 +20,7 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
 from fleet.services.operations import joining, wait_queue
 from fleet.services.operations.new_instance import Created, place_new, placement_request, prepare, replayed, with_image
+from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.advice import rehearsal_after_moves
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
@@ -50,6 +51,10 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     if not moves:
         limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"
         return replace(task, reason=f"the search found no moves that make room {limit}")
+    # The rehearsal begins after the moves, so it excuses a guest that they have stranded.
+    advising = replace(ctx, guest_cache=ctx.advice_guest_cache)
+    if frame.config.survive == "node" and survival_proof.may_strand(advising, planned or (), ctx.elapsed()):
+        return replace(task, reason="the moves that make room are not proven to keep the failure reserve")
     seconds = survey.expected_seconds(moves)
     held = [frame.nodes.node_ids[at] for at in nodes_to_hold(placement, frame, planned or ())]
     params = {**task.params, "held_node_ids": held}
