@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import displaced_guests
 from fleet.model.update import InstanceUpdate
@@ -123,6 +124,7 @@ def test_cancelled_return_is_not_repeated(site: Outage, away: str) -> None:
     bring_back(site)
     task = put_back.advance(site.context)
     assert task
+    assert task.id in [blocker.uuid for blocker in blockers(site.db, "r0022")]
     steps.cancel(site.context, task.id)
     advance(site, 1)
     assert (maintenance.latest(site.context).task.state, broken(site)) == ("done", [(away, "placement.node n1")])

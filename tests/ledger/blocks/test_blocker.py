@@ -183,7 +183,7 @@ def test_addresses_outlast_an_offline_pool_and_refuse_a_rollback(site):
     site.sample("b", client_addresses=["127.0.0.1"])
     fleet_setup.publish(site.db, "c", cpus=8)
     assert [block.addresses for block in blocks.listing(site.db)] == [ADDRESSES["a"], [], []]
-    assert [found.name for found in blockers(site.db, "r0024")] == ["a"]
+    assert [found.name for found in blockers(site.db, "r0024")] == ["a", "b"]
 
 
 def test_admin_sees_blocks_and_lifts_only_that_of_a_removed_node(returned):

@@ -110,6 +110,9 @@ def test_guest_moves_only_once_the_node_is_blocked(site):
     [move] = site.step(steps.get(site.ctx, fencing.task_id)).moves
     assert move.state == "waiting"
     assert site.recover(fencing).state == "done"
+    assert rollback.forget_history(site.db, "r0022") == 0  # the node is still blocked
+    assert rollback.forget_history(site.db, "r0025") == 1
+    assert rollback.blockers(site.db, "r0025") == []
     assert site.ceph.addresses() == ADDRESSES["a"]
 
 

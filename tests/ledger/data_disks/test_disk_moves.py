@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from fleet.ledger.capacity import charges
-from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.checks.rollback import blockers, forget_history
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import node_registry
@@ -52,9 +52,21 @@ def test_both_pools_are_charged_until_the_disk_has_moved(site):
         site.call("POST", f"/disks/{name}/move", pool="default")
         site.ends_with(DATA, replace(ARCHIVE, pool="default"))
     assert charged(site) == (32, 0)
-    [stored] = blockers(site.db, "r0023")
-    fleet_setup.execute(site.db, stored.remedy.partition("run: ")[2])
+    assert [blocker.feature for blocker in blockers(site.db, "r0023")] == ["stored moves of disks"]
+    forget_history(site.db, "r0023")
     assert blockers(site.db, "r0023") == []
+
+
+def test_moved_uefi_guest_prevents_a_rollback_until_its_next_start(site):
+    for pool in ("bulk", "default"):
+        site.call("POST", "/disks/root/move", pool=pool)
+        site.ends_with(DATA, ARCHIVE)
+    for action, forgotten in (("stop", 0), ("start", 2)):
+        site.call("POST", f"/{action}")
+        site.ends_with(DATA, ARCHIVE)
+        fleet_setup.execute(site.db, "UPDATE instances SET guest = :facts", facts='{"features": ["uefi"]}')
+
+        assert forget_history(site.db, "r0023") == forgotten
 
 
 def test_refusal_says_why_and_changes_nothing(site):

@@ -42,6 +42,7 @@ WAKE_SECONDS_MAX: Final = 5
 KEY: Final = Argument(help="A cluster-wide key")
 Key = Annotated[str, KEY]
 Value = Annotated[str, Argument(help="The new value")]
+LedgerFormat = Annotated[str, Argument(metavar="FORMAT", help="The earlier release's ledger format: r0022 for 0.3.0")]
 
 
 @app.callback()
@@ -167,24 +168,34 @@ def verify_ledger(cli: CliContext, config: Config = None) -> None:
         raise Exit(REFUSED)
 
 
-@app.command()
-def check_rollback(
-    cli: CliContext,
-    ledger_format: Annotated[
-        str, Argument(metavar="FORMAT", help="The earlier release's ledger format, such as r0017")
-    ],
-    config: Config = None,
-) -> None:
-    """List what uses a feature that an earlier release lacks. Changes nothing. Exits 1 if there is any."""
-    from fleet.ledger.checks.rollback import Blocker, blockers
+def _list_obstacles(cli: CliContext, ledger_format: str, config: Config, *, forgets_history: bool) -> None:
+    from fleet.ledger.checks.rollback import Blocker, blockers, forget_history
 
     if not re.fullmatch(r"r[0-9]{4}", ledger_format):
-        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0017, which is that of 0.2.0")
+        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0022, which is that of 0.3.0")
     with _database(config) as database:
+        if forgets_history:
+            deleted = forget_history(database, ledger_format)
+            note(f"records deleted: {deleted}")
         found = blockers(database, ledger_format)
     cli.output.listing([blocker._asdict() for blocker in found], Blocker._fields, title="obstacles")
     if found:
         raise Exit(REFUSED)
+
+
+@app.command()
+def check_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
+    """List what uses a feature that an earlier release lacks. Changes nothing. Exits 1 if there is any."""
+    _list_obstacles(cli, ledger_format, config, forgets_history=False)
+
+
+@app.command()
+def prepare_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
+    """Delete the records of finished rescues, disk moves and fencings that an earlier release cannot list.
+
+    Their events stay. While `check-rollback` lists anything else, this deletes nothing and exits 1.
+    """
+    _list_obstacles(cli, ledger_format, config, forgets_history=True)
 
 
 @app.command()

@@ -9,6 +9,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 SHOWN_MAX: Final = 100  # for each feature
 WRITER_SINCE: Final = "r0026"
+PREPARE: Final = "when nothing else is listed, run `fleet ctl prepare-rollback {ledger_format}`"
 
 
 class _Feature(NamedTuple):
@@ -16,6 +17,7 @@ class _Feature(NamedTuple):
     name: str
     users: Sql  # selects a namespace, a name and a uuid
     remedy: str
+    forget: Sql | None = None  # if the users are only records of finished work: deletes them
 
 
 class Blocker(NamedTuple):
@@ -26,7 +28,27 @@ class Blocker(NamedTuple):
     remedy: str
 
 
+def _setting(since: str, name: str, key: str, *, default: str) -> _Feature:
+    return _Feature(
+        since=since,
+        name=name,
+        users=Sql(f"""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = '{key}' AND value <> '{default}' LIMIT :limit
+        """),
+        remedy=f"run `fleet ctl unset-config {key}`, and take the key out of sf_cluster_config",
+    )
+
+
 FEATURES: Final = (
+    _setting("r0023", "strict names", "STRICT_NAMES", default="false"),
+    _setting("r0024", "a limit on disk activity", "DISK_BUSY_MS_MAX", default="1200"),
+    _setting("r0024", "a limit on the bandwidth of migrations", "MIGRATION_BANDWIDTH_MB", default="0"),
+    _setting("r0024", "a limit on the throttling of migrations", "MIGRATION_THROTTLE_SECONDS", default="1800"),
+    _setting("r0024", "a named machine type", "MACHINE_TYPE", default="common"),
+    _setting("r0024", "a pool for new disks", "NEW_DISKS_POOL", default="default"),
+    _setting("r0026", "pools that are closed to tenants", "POOLS_CLOSED_TO_TENANTS", default=""),
+    _setting("r0026", "the fast pace of recovery", "RECOVERY_PACE", default="normal"),
     _Feature(
         since="r0027",
         name="automatic addresses, filters or changed networks",
@@ -58,7 +80,8 @@ FEATURES: Final = (
             SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
             WHERE o.kind IN ('rescue', 'end_rescue') ORDER BY i.namespace, i.name LIMIT :limit
         """),
-        remedy="after all have ended, run in the database: DELETE FROM operations WHERE kind LIKE '%rescue'",
+        remedy=PREPARE,
+        forget=Sql("DELETE FROM operations WHERE kind IN ('rescue', 'end_rescue') AND finished_at IS NOT NULL"),
     ),
     _Feature(
         since="r0027",
@@ -68,6 +91,33 @@ FEATURES: Final = (
             WHERE state <> 'deleted' AND LENGTH(JSON_EXTRACT(worker, '$.closed_networks')) > 2 LIMIT :limit
         """),
         remedy="run `fleet network delete`, and roll the node out without `sf_vlans`",
+    ),
+    _Feature(
+        since="r0027",
+        name="a node with more than 16 networks",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM nodes
+            WHERE state <> 'deleted' AND JSON_EXTRACT(worker, '$.networks[16]') IS NOT NULL ORDER BY name LIMIT :limit
+        """),
+        remedy="roll the node out with fewer networks",
+    ),
+    _Feature(
+        since="r0026",
+        name="an evacuation with waiting replicas",  # an earlier release would give them up at the deadline
+        users=Sql("""
+            SELECT '' AS namespace, node AS name, id AS uuid FROM tasks
+            WHERE state = 'running' AND JSON_EXTRACT(params, '$.waiting_replicas[0]') IS NOT NULL LIMIT :limit
+        """),
+        remedy="bring the node back, or run `fleet task cancel`",
+    ),
+    _Feature(
+        since="r0024",
+        name="the return of guests after a maintenance",  # an earlier release would skip the moves
+        users=Sql("""
+            SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
+            WHERE state = 'running' AND JSON_EXTRACT(details, '$.put_back') IS NOT NULL LIMIT :limit
+        """),
+        remedy="let it finish, or run `fleet task cancel`",
     ),
     _Feature(
         since="r0026",
@@ -85,16 +135,20 @@ FEATURES: Final = (
             SELECT DISTINCT '' AS namespace, node AS name, '' AS uuid FROM fencings WHERE action = 'block'
             ORDER BY node LIMIT :limit
         """),
-        remedy="in the database, run: DELETE FROM fencings WHERE action = 'block'",
+        remedy=PREPARE,
+        forget=Sql("DELETE FROM fencings WHERE action = 'block' AND finished_at IS NOT NULL"),
     ),
     _Feature(
         since="r0025",
         name="a node with an RBD pool",  # an earlier release would evacuate it without a block
         users=Sql("""
-            SELECT '' AS namespace, b.name, '' AS uuid FROM node_blocks b JOIN nodes n ON n.name = b.name
-            WHERE n.state <> 'deleted' AND LENGTH(b.pools) > 2 ORDER BY b.name LIMIT :limit
+            SELECT '' AS namespace, n.name, '' AS uuid FROM nodes n WHERE n.state <> 'deleted' AND (
+                n.name IN (SELECT name FROM node_blocks WHERE LENGTH(pools) > 2)
+                OR n.id IN (SELECT i.node_id FROM pool_identities i
+                    JOIN node_resources r ON r.node_id = i.node_id AND r.name = i.name AND r.declared_by <> ''))
+            ORDER BY n.name LIMIT :limit
         """),
-        remedy="move its disks to another pool, and take the pool out of NODE_STORAGE_POOLS",
+        remedy="empty the pool with `fleet instance disk move`, and roll the node out without it",
     ),
     _Feature(
         since="r0025",
@@ -120,7 +174,22 @@ FEATURES: Final = (
             SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
             WHERE o.kind = 'move_disk' AND o.finished_at IS NOT NULL ORDER BY i.namespace, i.name LIMIT :limit
         """),
-        remedy="in the database, run: DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL",
+        remedy=PREPARE,
+        forget=Sql("DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL"),
+    ),
+    _Feature(
+        since="r0024",
+        name="UEFI variables that have not followed their root disk",  # see `libvirt/boot/moved_variables.py`
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.kind = 'move_disk' AND o.state = 'done' AND JSON_EXTRACT(o.params, '$.disk') IN ('root', '"root"')
+                AND i.state <> 'deleted' AND INSTR(JSON_EXTRACT(i.guest, '$.features'), '"uefi"') > 0
+                AND NOT EXISTS (SELECT 1 FROM operations later WHERE later.instance_uuid = i.uuid
+                    AND later.kind IN ('start', 'migrate') AND later.state = 'done'
+                    AND later.finished_at > o.finished_at)
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="migrate the instance, or stop and start it",
     ),
     _Feature(
         since="r0027",
@@ -142,24 +211,6 @@ FEATURES: Final = (
         remedy="run `fleet namespace ceilings` with --disk-iops 0 --disk-rate 0 --network-rate 0",
     ),
     _Feature(
-        since="r0026",
-        name="the fast pace of recovery",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'RECOVERY_PACE' AND value <> 'normal' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config RECOVERY_PACE`",
-    ),
-    _Feature(
-        since="r0024",
-        name="a named machine type",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'MACHINE_TYPE' AND value <> 'common' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config MACHINE_TYPE`",
-    ),
-    _Feature(
         since="r0024",
         # 0.3.0 would migrate the guest there with its disks on the thread, and a snapshot would crash it (ADR 52).
         # A worker that still runs 0.3.0 reports no `io_thread`, but its machine types show the age of its QEMU.
@@ -177,15 +228,6 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0024",
-        name="a limit on the bandwidth of migrations",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'MIGRATION_BANDWIDTH_MB' AND value <> '0' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config MIGRATION_BANDWIDTH_MB`",
-    ),
-    _Feature(
-        since="r0024",
         name="an unfinished migration with a bandwidth limit",
         users=Sql("""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
@@ -193,15 +235,6 @@ FEATURES: Final = (
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait for its operation, or cancel it",
-    ),
-    _Feature(
-        since="r0023",
-        name="strict names",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'STRICT_NAMES' AND value = 'true' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config STRICT_NAMES`",
     ),
     _Feature(
         since="r0019",
@@ -257,24 +290,6 @@ FEATURES: Final = (
         remedy="run `fleet instance disk move UUID root --pool default`",
     ),
     _Feature(
-        since="r0024",
-        name="a pool for new disks",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'NEW_DISKS_POOL' AND value <> 'default' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config NEW_DISKS_POOL`",
-    ),
-    _Feature(
-        since="r0026",
-        name="pools that are closed to tenants",
-        users=Sql("""
-            SELECT '' AS namespace, name, '' AS uuid FROM config
-            WHERE name = 'POOLS_CLOSED_TO_TENANTS' AND value <> '' LIMIT :limit
-        """),
-        remedy="run `fleet ctl unset-config POOLS_CLOSED_TO_TENANTS`",
-    ),
-    _Feature(
         since="r0021",
         name="snapshots of data disks",
         users=Sql("""
@@ -313,6 +328,17 @@ FEATURES: Final = (
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait until its snapshot or fork has ended",
+    ),
+    _Feature(
+        since="r0023",
+        name="disks that the evacuation of a removed node has set aside",  # see `operations/displaced_disks.py`
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ('pending', 'running') AND o.kind = 'clean'
+                AND JSON_EXTRACT(o.params, '$.mounts') IS NOT NULL
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="wait until a node of their storage has put them back",
     ),
     _Feature(
         since="r0023",
@@ -361,12 +387,27 @@ FEATURES: Final = (
 
 def blockers(db: Database, ledger_format: str) -> list[Blocker]:
     found = [
-        Blocker(feature=feature.name, remedy=feature.remedy, **row)
-        for feature in FEATURES
-        if ledger_format < feature.since <= (migrate.current(db) or "")
+        Blocker(feature=feature.name, remedy=feature.remedy.format(ledger_format=ledger_format), **row)
+        for feature in _newer_than(db, ledger_format)
         for row in feature.users.all(db, limit=SHOWN_MAX)
     ]
     if ledger_format < WRITER_SINCE and db.is_galera():
         remedy = "that release cannot enforce one writer; load a backup into a server without Galera first"
         found.append(Blocker(feature="a Galera cluster", namespace="", name="", uuid="", remedy=remedy))
     return found
+
+
+def forget_history(db: Database, ledger_format: str) -> int:
+    """Delete the records of finished work that the earlier release cannot list, and return their number.
+
+    They stay while anything else is in the way: work that is still open may depend on them, and so do some checks.
+    """
+    deletes = {feature.name: feature.forget for feature in _newer_than(db, ledger_format) if feature.forget}
+    if any(blocker.feature not in deletes for blocker in blockers(db, ledger_format)):
+        return 0
+    return db.unit(lambda conn: sum(delete.run(conn).rowcount for delete in deletes.values()))
+
+
+def _newer_than(db: Database, ledger_format: str) -> list[_Feature]:
+    current = migrate.current(db) or ""
+    return [feature for feature in FEATURES if ledger_format < feature.since <= current]
