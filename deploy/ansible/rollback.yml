@@ -62,12 +62,25 @@
             sf_next_format: "{{ sf_earlier_revisions.files | sf_ledger_format }}"
 
     - name: Check what the fleet uses
-      ansible.builtin.include_role:
-        name: sf
-        tasks_from: check_rollback
       when:
         - inventory_hostname == (groups.control + sf_plan.undo) | select('in', sf_plan.undo) | first | default('')
         - sf_check_rollback | default(true) | bool
+      block:
+        # A release is known by its newest schema revision.
+        - name: Find the ledger formats of both releases
+          ansible.builtin.find:
+            paths: /opt/sf/venvs/{{ (sf_history.stdout | from_json)[item] }}/lib
+            patterns: r[0-9][0-9][0-9][0-9]_*.py
+            recurse: true
+          loop: [release, earlier]
+          register: sf_revisions
+
+        - name: Check that the earlier release has all of it
+          ansible.builtin.include_role:
+            name: sf
+            tasks_from: check_rollback
+          vars:
+            sf_formats: "{{ sf_revisions.results | map(attribute='files') | map('sf_ledger_format') }}"
 
 # The reverse of a roll-out, so that no node is newer than the API.
 - name: Roll back the nodes

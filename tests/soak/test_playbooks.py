@@ -264,6 +264,57 @@ def test_installation_of_a_release_is_upgraded_and_rolled_back(commit, wheel, ho
         assert qemu_pids(site.hosts["h1"]) == [guest_pid]
 
 
+def test_single_server_is_upgraded_from_0_3_0_and_goes_back_in_both_ways(wheel, host_packages, tmp_path):
+    """One host has MariaDB, Redis, the control plane and a real guest."""
+    old_wheel = check_out("63217bf3", "requirements/run.txt", tmp_path)
+    old = {"sf_fleet_wheel": old_wheel, "sf_fleet_find_links": "/srv/old"}
+    with boot({"c1": 12}) as site:
+        host = site.hosts["c1"]
+        site.write_inventory(
+            sf_node_cpu_reservation_threads=0,
+            sf_node_disk_reservation_gb=1,
+            sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
+        )
+        groups = yaml.safe_load((site.inventory / "hosts.yml").read_text())
+        (site.inventory / "hosts.yml").write_text(yaml.safe_dump(groups | {"hypervisors": {"hosts": {"c1": {}}}}))
+        shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
+        play(site, tmp_path / "deploy/ansible/site.yml", **old)
+        add_guest(site, host_packages)
+        before = host.run(RELEASE)
+        [guest_pid] = qemu_pids(host)
+
+        play(site, "rollout.yml", sf_fleet_wheel=wheel)
+        play(site, "site.yml", sf_fleet_wheel=wheel)
+        upgraded = host.run(RELEASE)
+        assert upgraded != before
+        fleet(site, "instance create newer --image tiny --memory 128M --disk 1G --wait")
+
+        fleet(site, "namespace create shop")
+        fleet(site, "quota set shop --cpus 4")
+        assert "fleet quota unset" in play(site, "rollback.yml", fails=True).output
+        assert "fleet quota unset" in play(site, "rollout.yml", fails=True, **old).output
+        assert host.run(RELEASE) == upgraded
+        fleet(site, "quota unset shop")
+        fleet(site, "ctl prepare-rollback r0022")
+
+        play(site, "rollback.yml")
+        assert host.run(RELEASE) == before
+        fleet(site, "ctl audit-domains")
+        fleet(site, "instance fork newer --name copy --wait")
+        fleet(site, "instance delete copy --wait")
+
+        # After a later change of the configuration, only a roll-out of the old wheel leads back.
+        play(site, "rollout.yml", sf_fleet_wheel=wheel)
+        play(site, "rollout.yml", **old)
+        assert "0.3.0" in host.run("/opt/sf/venv/bin/fleet --version")
+        fleet(site, "instance stop newer --force --wait")
+        fleet(site, "instance start newer --wait")
+        fleet(site, "ctl audit-domains")
+        fleet(site, "ctl verify-ledger")
+        host.run("systemctl start sf-backup")
+        assert guest_pid in qemu_pids(host)
+
+
 def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
     old = check_out("3580f2e", "requirements.txt", tmp_path)
     with boot({"c1": 12}) as site:
