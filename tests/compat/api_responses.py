@@ -34,6 +34,9 @@ NOT_STORED = {
     "/nodes/{name}/load-history",
     "/placements/stages",
     "/snapshots/{snapshot}/disk",
+    "/status",
+    "/storage/leftovers",
+    "/storage/leftovers/{leftover_id}",
 }
 LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
 """The snapshot and the events of an instance have the same; one of each is enough."""
@@ -52,13 +55,13 @@ def api(database_url: str, at_us: int | None, key: str, config: Path | None = No
         yield client
 
 
-def login(client: TestClient, namespace: str, key: str) -> httpx.Response:
+def login(client: httpx.Client, namespace: str, key: str) -> httpx.Response:
     """Ask for a token."""
     answer: httpx.Response = client.post("/auth", json={"namespace": namespace, "key": key})
     return answer
 
 
-def answers(client: TestClient) -> dict[str, Any]:
+def answers(client: httpx.Client) -> dict[str, Any]:
     """Return the response to every GET. Detail routes are called for every listed object."""
     found: dict[str, Any] = {}
     routes = client.get("/openapi.json").json()["paths"]

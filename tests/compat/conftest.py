@@ -1,0 +1,15 @@
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from tests.compat.installation import Installation, Release
+from tests.faults.rig import Rig
+
+
+@pytest.fixture
+def fleet(release: Release, tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Installation]:
+    with ExitStack() as stack:
+        rig = stack.enter_context(closing(Rig(tmp_path, mariadb_url, redis_url, empty=True)))
+        yield Installation(stack, rig, release)
