@@ -139,7 +139,7 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
 
     fleet.roll_back()
 
-    print("READS", *failing_reads(fleet), sep="\n")
+    assert failing_reads(fleet) == []
     fleet.create("addressed", "n1", namespace="shop", snapshot="of-addressed", networks=["lan"])
     fleet.create("only-root", "n1", snapshot="from-ceph")
     for name in ("in-ceph", "only-root", "addressed", "limited"):

@@ -1,12 +1,17 @@
-"""The rollback's check for lists of plugs: the task's own command and conditions, without a host."""
+"""The playbooks' checks before a rollback: the tasks' own commands and conditions, without a host."""
 
 import json
+import shutil
 import subprocess
+import zipfile
 from pathlib import Path
 
 import pytest
 import yaml
 from jinja2.sandbox import SandboxedEnvironment
+
+from tests.deploy.rendering import inventory
+from tests.deploy.roots import playbook
 
 TASKS = Path(__file__).parents[2] / "deploy/ansible/roles/sf/tasks/check_rollback.yml"
 
@@ -31,3 +36,24 @@ def test_list_of_plugs_needs_a_release_that_switches_each(options, earlier, is_r
     status = subprocess.run([*command, file], check=False).returncode
 
     assert fails(sf_formats=["r0023", earlier], sf_plug_lists={"rc": status}) is is_refused
+
+
+@pytest.mark.system
+def test_wheel_is_checked_only_if_the_host_has_a_newer_release(tmp_path):
+    wheel = tmp_path / "older.whl"
+    with zipfile.ZipFile(wheel, "w") as files:
+        files.writestr("fleet/ledger/migrations/versions/r0022_last.py", "")
+    preflight = yaml.safe_load(TASKS.with_name("preflight.yml").read_text())
+    tasks = [task for task in preflight if task.get("ansible.builtin.include_tasks") == TASKS.name]
+    shutil.copy(TASKS, tmp_path)
+    values = {"sf_fleet_wheel": str(wheel), "sf_ctl": ["sh", "-c", 'echo "refused $1"; exit 1']}
+    play = {"hosts": "all", "gather_facts": False, "roles": ["sf_defaults"], "vars": values, "tasks": tasks}
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
+    newer = {"sf_found": {"stdout": "/etc/sf/config\nr0022_last.py\nr0027_tenants.py\nvenv"}}
+    others = [{"sf_found": {"stdout": found}} for found in ("", "r0017_last.py", "r0022_last.py")]
+    cases = [newer, newer | {"sf_check_rollback": False}, *others]
+
+    done = playbook(tmp_path / "play.yml", inventory(tmp_path, cases, ["control"], ansible_connection="local"))
+
+    assert "refused r0022" in done.output
+    assert [done.counts(f"host-{number}")["failed"] for number in range(len(cases))] == [1, 0, 0, 0, 0]
