@@ -167,4 +167,14 @@ def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[s
     return request.model_copy(update={"destinations": [name for name in names if name not in nodes]})
 
 
+def on_other_networks(request: PlacementRequest, frame: FleetColumns, at: int) -> PlacementRequest | None:
+    """Keep a create to the nodes whose first network differs from this node's. None: it has no such choice."""
+    if request.networks or request.placement.node or request.reason is not Reason.CREATE:
+        return None
+    first_networks = [node.offer.default_network if node.offer else "" for node in frame.nodes.attributes]
+    by_node = zip(frame.nodes.names, first_networks, strict=True)
+    narrowed = avoiding(request, frame, {node for node, network in by_node if network in {first_networks[at], ""}})
+    return narrowed if narrowed.destinations else None
+
+
 Ask = PlacementQuery  # compat(0.1.0-preview): strategies that were written for it import this name

@@ -136,3 +136,20 @@ def test_misspelled_network_lists_those_that_the_namespace_may_join(ctx):
     define(ctx)
 
     assert create(ctx, networks=["pord"]).detail.endswith("there is: prod")
+
+
+def test_full_range_sends_a_create_without_networks_to_another_first_network(ctx):
+    host(ctx, "b", "dmz", "lan")
+    define(ctx, **THREE)
+    define(ctx, on="dmz", name="outer", subnet="198.51.100.0/24", range="198.51.100.10-198.51.100.11")
+    for _ in range(3):
+        created(ctx, PROD | {"placement": {"node": "b"}, "tags": ["db"]})
+    away_from_b = {"affinity": {"prefer_without_tag": ["db"]}}
+    request = InstanceRequest(cpus=1, memory_mb=64, **away_from_b)
+
+    assert create(ctx, {"placement": {"node": "a"}}).code == "range_full"
+    for _ in range(2):
+        assert explain(ctx, NAMESPACE, request).as_dict()["ranked"] == ["b"]
+        assert stored(ctx, created(ctx, away_from_b)).request["networks"] == ["dmz"]
+    assert create(ctx, away_from_b).code == "range_full"
+    assert explain(ctx, NAMESPACE, request).charged_to["refuses"]["code"] == "range_full"

@@ -14,7 +14,7 @@ from fleet.model import closed_pools, custom_resources
 from fleet.model.admission import Stage
 from fleet.model.ceilings import under_ceilings
 from fleet.model.decision import Decision
-from fleet.model.errors import Conflict, NeedsStop
+from fleet.model.errors import Conflict, NeedsStop, RangeFull
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.input_errors import invalid
 from fleet.model.neighbour_rules import warnings_of
@@ -27,7 +27,7 @@ from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.receivers import Way, receivers, surviving_pools, way_after_loss
-from fleet.placement.query import PlacementQuery
+from fleet.placement.query import PlacementQuery, on_other_networks
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.explaining import admitted_count
@@ -181,6 +181,11 @@ def explain_request(
     first = int(decision.ranked_indices[0])
     if request.reason is Reason.CREATE:
         error = joining.foreseen_refusal(ctx, request.namespace or "", request, frame.nodes.attributes[first].offer)
+        elsewhere = on_other_networks(request, frame, first) if isinstance(error, RangeFull) else None
+        if elsewhere is not None:
+            explanation = explain_request(ctx, elsewhere, seed, advises=False)
+            if explanation.remedies is None:
+                return explanation
         if error is not None:
             return Explanation(decision, {**charged_to, "refuses": {"code": error.code, "detail": error.detail}}, ())
     warnings = _broken_constraints(ctx, request, frame, first)

@@ -5,7 +5,7 @@
 | admitted, or placed already             | `Placed`                                                        |
 | it is full or locked, or a rule broke   | the next node; after the last, a new decision on a fresh view   |
 | the claim or the cluster is full        | a `Refusal`, because no other node can help                     |
-| the range of its network is full        | a `Refusal`                                                     |
+| the range of its network is full        | the nodes with another first network, or else a `Refusal`       |
 | the record of its network has changed   | a new decision                                                  |
 | a veto                                  | the next node; later decisions leave this one out               |
 | a row that the plan needs has changed   | `Outdated`                                                      |
@@ -26,6 +26,7 @@ from fleet.model.errors import DatabaseUnavailable, NetworksChanged, RangeFull
 from fleet.model.neighbour_rules import warnings_of
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
+from fleet.placement.query import on_other_networks
 from fleet.placement.stage import shuffle_window
 from fleet.placement.walk import DEADLINE_SECONDS, Refresh, Walk
 from fleet.services.base.context import Context
@@ -176,7 +177,7 @@ def _walk(
         try:
             (attempt,) = admit(ctx, decided.view, [(candidate, make_plan)], history.began)
         except RangeFull as full:
-            return Refusal(full.code, full.detail, stage="addresses", transient=True, extra=full.extra)
+            return _after_full_range(ctx, decided, make_plan, step.index, full)
         except NetworksChanged:
             history.network_changes += 1
             if history.network_changes > NETWORK_CHANGES_MAX:
@@ -206,6 +207,18 @@ def _walk(
     if decided.refused or (walk.ended_by is None and len(history.vetoes) > vetoes_before):
         return decided
     return _refuse_by_guard(ctx, decided, history.notes, walk)
+
+
+def _after_full_range(
+    ctx: Context, decided: Decided, make_plan: Planner, at: int, full: RangeFull
+) -> Placed | Refusal | Outdated:
+    """Each level of this recursion rules out one more network."""
+    elsewhere = on_other_networks(decided.applicant.request, decided.frame, at)
+    if elsewhere is not None:
+        result = place(ctx, replace(decided.applicant, request=elsewhere, keeps_refusal=False), make_plan)
+        if not isinstance(result, Refusal):
+            return result
+    return Refusal(full.code, full.detail, stage="addresses", transient=True, extra=full.extra)
 
 
 def _refuse_by_decision(ctx: Context, decided: Decided, history: _History) -> Refusal:
