@@ -143,6 +143,11 @@
       register: sf_recorded
       changed_when: sf_recorded.stdout != ''
 
+    - name: Remove the releases that no rollback needs
+      ansible.builtin.command: /opt/sf/sf-deploy prune
+      register: sf_pruned
+      changed_when: sf_pruned.stdout != ''
+
     - name: Complete the cluster-wide settings
       ansible.builtin.import_role:
         name: sf

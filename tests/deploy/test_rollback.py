@@ -2,6 +2,7 @@
 
 import json
 import runpy
+import subprocess
 from itertools import count
 
 import pytest
@@ -125,3 +126,21 @@ def test_hosts_that_would_be_newer_than_the_api_are_named(site):
     site.roll_out("h2", "B", finishes=False)
 
     assert site.plan()["too_new"] == ["added", "h1"]
+
+
+def test_only_releases_that_nothing_needs_are_pruned(site):
+    unused, of_unit, running, previous, current = (digit * 16 for digit in "12345")
+    root = site.folder / "h1"
+    for release in (unused, of_unit, running, previous, current):
+        site.roll_out("h1", release)
+        (root / "opt/sf/wheels" / release).mkdir(parents=True)
+    (root / "opt/sf/wheels/own").mkdir()
+    (root / "etc/systemd/system").mkdir(parents=True)
+    (root / "etc/systemd/system/sf-backup.service").write_text(f"ExecStart=:/opt/sf/venvs/{of_unit}/bin/fleet")
+
+    with subprocess.Popen([f"/opt/sf/venvs/{running}/bin/python"], executable="cat", stdin=subprocess.PIPE):
+        removed = site.deploy("h1", "prune")
+        assert site.deploy("h1", "prune") == ""
+
+    assert removed.splitlines() == [f"removed /opt/sf/{folder}/{unused}" for folder in ("venvs", "wheels")]
+    assert site.roll_back() == ["A", previous, "A"]

@@ -29,7 +29,7 @@ FLEET_REDIS_URL=$FLEET_REDIS_URL fleet ctl audit-domains >&2 && echo redis
 openssl verify -CAfile /etc/sf/tls/ca.pem cert.pem >&2 && echo certificate
 for name in login node; do SSL_CERT_FILE=$FLEET_CA_FILE python3 -c "
 from urllib.request import Request, urlopen
-urlopen(Request('${FLEET_URL%%,*}/operations', headers={'Authorization': 'Bearer ' + open('$name').read().strip()}))
+urlopen(Request('$FLEET_URL/operations', headers={'Authorization': 'Bearer ' + open('$name').read().strip()}))
 " && echo $name; done; true
 """
 

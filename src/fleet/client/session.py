@@ -125,6 +125,9 @@ class Session:
         if cache_token:
             options["token_folder"] = credentials.token_folder(environ)
         url = url or environ.get("FLEET_URL") or URL_DEFAULT
+        failover_urls = environ.get("FLEET_FAILOVER_URLS", "")
+        if url == failover_urls.partition(",")[0]:  # any other URL may be that of another cluster
+            url = failover_urls
         session = cls(url, namespace, key, ca_file or environ.get("FLEET_CA_FILE"), **options)
         session._key_source = key_source
         return session

@@ -267,3 +267,13 @@ def test_secrets_appear_in_no_repr_log_or_traceback(api, caplog, slept, logins, 
     shown = [repr(client), repr(raised.value), repr(vars(raised.value)), *traceback.format_exception(raised.value)]
     assert "/auth" in caplog.text
     assert "hush" not in "".join([*shown, caplog.text])
+
+
+@pytest.mark.parametrize(
+    ("given", "urls"),
+    [(None, ["http://a", "http://b"]), ("http://a", ["http://a", "http://b"]), ("http://c", ["http://c"])],
+)
+def test_failover_urls_apply_only_to_their_first_host(given, urls):
+    environ = {"FLEET_URL": "http://a", "FLEET_FAILOVER_URLS": "http://a,http://b"}
+
+    assert Client.from_env(url=given, key="key", environ=environ).urls == urls
