@@ -8,6 +8,7 @@ sf_unit_files: "{{ ['sf.target'] + sf_daemons | map('regex_replace', '$', '.serv
 sf_ctl: >-
   {{ (['runuser', '-u', 'sf', '--', 'env', 'FLEET_DATABASE_URL=' ~ sf_database_url]
   if sf_database_url | default('') is match('sqlite:') else []) + ['/opt/sf/venv/bin/fleet', '--json', 'ctl'] }}
+sf_refused_settings: "{{ sf_set.results | default([]) | selectattr('rc', 'defined') | selectattr('rc') }}"
 
 sf_auth_secret_file: "{{ sf_secrets_dir | expanduser | realpath }}/auth.secret"
 sf_generated_auth_secret: >-

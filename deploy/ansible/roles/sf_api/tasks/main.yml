@@ -18,7 +18,12 @@
     tasks_from: backup
   when: sf_manage_services | bool
 
-- name: Complete the cluster-wide settings
-  ansible.builtin.import_role:
-    name: sf
-    tasks_from: late_settings
+# A failure here would keep the playbook from the nodes that bring the pool or the machine type.
+- name: Name the settings that must wait for the nodes
+  ansible.builtin.debug:
+    msg: >-
+      WARNING: {{ item.item[0] }} is not set. Correct its value, or run the playbook again when a node offers it.
+      {{ item.stderr or item.stdout }}
+  loop: "{{ sf_refused_settings }}"
+  loop_control:
+    label: "{{ item.item[0] }}"
