@@ -24,12 +24,13 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
-# nftables.service flushes all rules, including the guests' filters. libvirtd writes them again when it reloads.
+# nftables.service flushes all rules, also NAT and the guests' filters. libvirtd writes them again when it reloads.
 # Before= makes that reload wait for the end of a restart. The file is ready if nftables is installed later.
 refill=/etc/systemd/system/nftables.service.d/10-fleet.conf
-if [ ! -s $refill ]; then
+if ! grep -qs sf-nat-chains $refill; then
     {
         printf '[Unit]\nBefore=libvirtd.service\n[Service]\n'
+        printf '%s=-/usr/local/sbin/sf-nat-chains\n' ExecStartPost ExecReload ExecStopPost
         printf '%s=-systemctl --no-block try-reload-or-restart libvirtd.service\n' ExecStartPost ExecReload ExecStopPost
     } | install -Dv -m 0644 /dev/stdin $refill
     systemctl daemon-reload

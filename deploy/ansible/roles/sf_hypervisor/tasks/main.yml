@@ -22,6 +22,12 @@
     dest: /usr/local/sbin/sf-shutdown-seconds
     mode: "0755"
 
+- name: Install the script that lets NAT return after a flush of the firewall
+  ansible.builtin.copy:
+    src: sf-nat-chains
+    dest: /usr/local/sbin/sf-nat-chains
+    mode: "0755"
+
 - name: Configure libvirt
   ansible.builtin.blockinfile:
     path: "{{ item.key }}"
