@@ -26,6 +26,7 @@
     test -e /usr/share/nodejs/xterm/lib/xterm.js && echo xterm
     test -e /etc/systemd/system/keepalived-fleet.service && echo keepalived
     test -e /etc/systemd/system/sf-vlans.service && echo vlans
+    grep -qs ^NODE_NETWORKS= /etc/sf/config && echo networks
     grep -qs "^NODE_NETWORKS='default=user[,']" /etc/sf/config && echo user-network
     python3 -c 'import ensurepip, venv' && echo venv
   register: sf_found

@@ -19,7 +19,9 @@ sf_has_tls: "{{ sf_api_tls | bool or sf_has_servers }}"
 sf_has_libvirt: "{{ 'hypervisors' in group_names and sf_manage_hypervisor | bool and sf_manage_services | bool }}"
 sf_vlan_list: "{{ sf_vlans | sf_parse_vlans if sf_has_libvirt else [] }}"
 # compat(0.3.0): its default was `user`, and the guests of such a host are reached through forwarded ports.
-sf_nat_network: "{{ 'user' if 'user-network' in sf_found.stdout_lines | default([]) else 'libvirt:default' }}"
+sf_nat_network: >-
+  {{ 'user' if 'user-network' in sf_found.stdout_lines | default([]) or 'sf_on_user_network' in group_names
+  else 'libvirt:default' }}
 
 sf_uses_database: "{{ 'control' in group_names or (sf_node_daemons != [] and not sf_node_tokens | bool) }}"
 # The first ledger format whose release enforces one writer on Galera.

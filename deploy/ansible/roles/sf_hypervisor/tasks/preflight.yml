@@ -17,13 +17,17 @@
   check_mode: false
   changed_when: false
 
-- name: Warn of a network that only an earlier default has chosen
-  ansible.builtin.debug:
-    msg: >-
-      WARNING: {{ inventory_hostname }} keeps the network default=user, on which guests reach the host's loopback
-      services. New hosts get default=libvirt:default. Set sf_node_networks to one of them;
-      see docs/operator/upgrade.md.
-  when: sf_node_networks == 'default=user' and 'sf_node_networks' not in hostvars[inventory_hostname]
+- name: Check that the guests keep their folders
+  ansible.builtin.command:
+    argv: [sh, -s, "{{ sf_instances_path }}", "{{ sf_blobs_path }}", /etc/sf/config, /etc/libvirt/qemu]
+    stdin: "{{ lookup('ansible.builtin.file', 'check-paths.sh') }}"
+  # The other playbooks, such as drain.yml, do not write the configuration.
+  when: sf_needs_wheel | default(true)
+  check_mode: false
+  changed_when: false
+
+- name: Choose the default network
+  ansible.builtin.import_tasks: user_network.yml
 
 - name: Check that ksmtuned does not control KSM too
   ansible.builtin.command:
