@@ -1,4 +1,4 @@
-"""The Redis ACL rules of a node's account (docs/reference/limits/access.md)."""
+"""The Redis ACL rules of a node's account (docs/reference/access.md)."""
 
 from rq.job import Job
 

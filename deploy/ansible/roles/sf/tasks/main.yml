@@ -1,5 +1,5 @@
 ---
-# For playbooks of your own, followed by the roles of the daemons. See docs/operator/rollout.md.
+# For playbooks of your own, followed by the roles of the daemons. See docs/operator/own-setup.md.
 
 - name: Check the values unless an earlier play has
   ansible.builtin.include_tasks: check.yml

@@ -147,7 +147,7 @@ class DiskExport:
         if found is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {self.uuid}")
         if not os.access(self.sockets, os.X_OK):
-            remedy = 'run rollout.yml, or see "Without the role" in docs/reference/limits/hosts.md'
+            remedy = 'run rollout.yml, or see "Without the role" in docs/operator/own-setup.md'
             raise refused(f"this node has no folder {self.sockets} that its worker may enter; {remedy}")
         return found
 
