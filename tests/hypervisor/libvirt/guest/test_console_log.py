@@ -126,3 +126,12 @@ def test_log_continues_after_output_from_previous_node(tmp_path: Path) -> None:
     assert read_log(tmp_path, 0, 100) == ConsolePart(b"elsewhere here", 54)
     write(tmp_path, b" and now")
     assert read_log(tmp_path, 54, 100) == ConsolePart(b" and now", 62)
+
+
+def test_log_is_cut_on_a_full_disk(tmp_path):
+    (tmp_path / FILES[0]).write_bytes(bytes(FILE_BYTES_MAX + 1))
+    (tmp_path / FILES[1]).symlink_to("/dev/full")
+
+    cut_log(tmp_path)
+
+    assert (tmp_path / FILES[0]).stat().st_size == 0

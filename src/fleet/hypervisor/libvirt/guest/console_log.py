@@ -69,7 +69,10 @@ def cut_log(folder: Path) -> None:
                 return
             end = _end(folder, {found.st_ino: found.st_size})
             log.seek(-FILE_BYTES_MAX, os.SEEK_END)
-            (folder / FILES[1]).write_bytes(log.read(FILE_BYTES_MAX))
+            try:
+                (folder / FILES[1]).write_bytes(log.read(FILE_BYTES_MAX))
+            except OSError:  # this log may be what has filled the disk
+                (folder / FILES[1]).unlink(missing_ok=True)
             log.truncate(0)  # QEMU appends: it continues at the new end
             _write_position(folder, (found.st_ino, end, end))
 
