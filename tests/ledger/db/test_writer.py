@@ -13,7 +13,9 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from sqlalchemy import event
 
+from fleet.ledger.backup import dump
 from fleet.ledger.checks import rollback
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db import database_servers, migrate, writer
@@ -407,6 +409,56 @@ def test_backup_loads_after_writer_has_changed(cluster, ledger, tmp_path):
     for member in cluster.members:
         assert member.sql("SELECT COUNT(*) FROM instances", database=ledger.url.database) == ((2,),)
     assert not verify(ledger).differences
+
+
+def take_over(cluster, name):
+    """A URL with one member makes it the writer, as a proxy does."""
+    former = cluster.writer(name)
+    other = next(member for member in cluster.members if member is not former)
+    with closing(Database(cluster.url(name, [other]))) as db:
+        db.unit(PORT.scalar)
+
+
+def test_migration_lock_is_taken_on_the_new_writer(cluster, connect, name, monkeypatch):
+    monkeypatch.setattr(database_servers.Servers, "_confirm_term", lambda *_: None)
+    db = connect()
+    assert db.is_galera()  # leaves a connection to the old writer in the pool
+    take_over(cluster, name)
+
+    with migrate.migration_lock(db):
+        monkeypatch.setattr(migrate, "LOCK_TRIES_MAX", 1)
+        with pytest.raises(DatabaseUnavailable, match="is migrating"), migrate.migration_lock(connect()):
+            pass
+
+
+def test_migration_stops_when_the_writer_changes(cluster, connect, name):
+    db = connect()
+    changes = []
+
+    @event.listens_for(db.migration_engine, "after_cursor_execute")
+    def change_writer(_conn, _cursor, statement, _parameters, context, _many):
+        if context.isddl:
+            changes.append(statement)
+            if len(changes) == 3:
+                take_over(cluster, name)
+
+    with pytest.raises(DatabaseUnavailable, match="has become the writer"):
+        migrate.migrate(db)
+    assert len(changes) == 3
+
+    migrate.migrate(db)
+    assert migrate.current(db) == migrate.head()
+
+
+def test_backup_that_lost_its_lock_keeps_no_archive(cluster, ledger, tmp_path, monkeypatch):
+    key_file = tmp_path / "admin.key"
+    ensure_admin_key(ledger, key_file, "c2")
+    monkeypatch.setattr(dump, "write", lambda *_: take_over(cluster, ledger.url.database))
+
+    with pytest.raises(DatabaseUnavailable, match="has become the writer"):
+        backups.take(ledger, tmp_path / "out", admin_key_file=key_file, host="c2", now=datetime.now(UTC), keep=1)
+
+    assert list((tmp_path / "out").iterdir()) == []
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "isolate", "stop"])

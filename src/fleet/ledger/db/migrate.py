@@ -3,14 +3,17 @@
 import fcntl
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from sqlalchemy import inspect
+import pymysql
+from sqlalchemy import Connection, inspect
 
+from fleet.ledger.db import writer
 from fleet.ledger.db.database import Database
+from fleet.ledger.db.driver_errors import unavailable
 from fleet.ledger.db.statements import Sql
 from fleet.model.errors import DatabaseUnavailable
 
@@ -19,6 +22,9 @@ LOCK_TRIES_MAX = 60
 FILE_TRIES_MAX = 600
 FILE_PAUSE_SECONDS = 0.05
 BUSY = "another process is migrating this database, or backing it up; try again when it has ended"
+WRITER_CHANGED = "another member of the Galera cluster has become the writer; run the command again"
+
+LockCheck = Callable[[], None]
 
 # A named lock, because an empty database has no row to lock. Each wait is shorter than the read timeout.
 LOCK = Sql("SELECT GET_LOCK(CONCAT('fleet-migrate-', MD5(DATABASE())), 2)")
@@ -30,16 +36,16 @@ CLUSTER_ROW = Sql("INSERT {ignore} INTO cluster_capacity (id, updated_at) VALUES
 
 def migrate(db: Database) -> None:
     """Bring the schema up to date. Safe to repeat, and to run in several processes at once."""
-    with migration_lock(db):
+    with migration_lock(db) as require_lock:
         if (current(db) or "") < head():  # after a rollback, the schema is newer than the code
-            run_alembic(db, "upgrade", "head")
+            run_alembic(db, "upgrade", "head", require_lock)
         db.unit(CLUSTER_ROW.run)
 
 
-def run_alembic(db: Database, direction: str, revision: str) -> None:
+def run_alembic(db: Database, direction: str, revision: str, require_lock: LockCheck = lambda: None) -> None:
     from alembic import command, config  # noqa: PLC0415
 
-    settings = config.Config(attributes={"database": db})
+    settings = config.Config(attributes={"database": db, "require_lock": require_lock})
     settings.set_main_option("script_location", str(MIGRATIONS))
     getattr(command, direction)(settings, revision)
 
@@ -56,26 +62,52 @@ def head() -> str:
 
 
 @contextmanager
-def migration_lock(db: Database) -> Iterator[None]:
-    if not db.is_sqlite:
+def migration_lock(db: Database) -> Iterator[LockCheck]:
+    """A named lock stays behind if Galera's writer changes. The yielded function raises from then on."""
+    if db.is_sqlite:
+        with _file_lock(db):
+            yield lambda: None
+        return
+    for _ in range(LOCK_TRIES_MAX):
         with db.read() as conn:
-            if not any(LOCK.scalar(conn) for _ in range(LOCK_TRIES_MAX)):
-                raise DatabaseUnavailable(BUSY)
+            if not LOCK.scalar(conn):
+                continue
             try:
-                yield
+                if _is_on_writer(conn):  # the previous holder may have been a handover
+                    yield partial(_require_writer, conn)
+                    return
             finally:
                 UNLOCK.run(conn)
-    elif db.url.database in {None, "", ":memory:"}:
+        db.close()  # the next connection finds the new writer
+    raise DatabaseUnavailable(BUSY)
+
+
+def _is_on_writer(conn: Connection) -> bool:
+    term: writer.Term | None = conn.info.get(writer.TERM)
+    try:
+        return term is None or writer.read(conn.connection).term == term
+    except pymysql.Error as error:
+        raise unavailable(error) from error
+
+
+def _require_writer(conn: Connection) -> None:
+    if not _is_on_writer(conn):
+        raise DatabaseUnavailable(WRITER_CHANGED)
+
+
+@contextmanager
+def _file_lock(db: Database) -> Iterator[None]:
+    """SQLite's own lock comes too late: Alembic reads the revision before it writes."""
+    if db.url.database in {None, "", ":memory:"}:
         yield
-    else:
-        # SQLite's own lock comes too late: Alembic reads the revision before it writes.
-        with open(f"{db.url.database}.migrating", "wb", opener=partial(os.open, mode=0o600)) as file:
-            for _ in range(FILE_TRIES_MAX):
-                try:
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    break
-                except BlockingIOError:
-                    time.sleep(FILE_PAUSE_SECONDS)
-            else:
-                raise DatabaseUnavailable(BUSY)
-            yield
+        return
+    with open(f"{db.url.database}.migrating", "wb", opener=partial(os.open, mode=0o600)) as file:
+        for _ in range(FILE_TRIES_MAX):
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                time.sleep(FILE_PAUSE_SECONDS)
+        else:
+            raise DatabaseUnavailable(BUSY)
+        yield

@@ -14,7 +14,7 @@ from fleet.model.errors import FleetError
 def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: datetime, keep: int) -> Path:
     """Write an archive, and only then remove old ones. `now` is in UTC."""
     # A change of the schema would break the dump's snapshot. The lock also keeps two backups apart.
-    with migrate.migration_lock(db):
+    with migrate.migration_lock(db) as require_lock:
         ledger_format = migrate.current(db)
         ledger_id = history.ledger_id(db) if ledger_format else None
         if ledger_format is None or ledger_id is None:
@@ -27,6 +27,7 @@ def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: da
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with archive.writing(path, manifest, admin_key_file.read_bytes()) as stream:
                 dump.write(db, stream)
+                require_lock()
             # The new archive stays even if the clock was set back.
             others = sorted(set(folder.glob(f"{series}-*Z.zip")) - {path}, reverse=True)
             for old in others[keep - 1 :]:
