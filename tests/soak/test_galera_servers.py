@@ -213,6 +213,8 @@ def await_newest_member(site):
     *_, rows = stop_in_turn(c1, c2, c3)
     on_all([c1, c2], "systemctl start mariadb")
     assert_waiting([c1, c2])
+    c1.run("! timeout 60 galera_new_cluster")
+    assert "refuses galera_new_cluster" in c1.run("journalctl --sync; journalctl -u mariadb")
     c1.run("timeout 60 systemctl restart mariadb")
     use_hosts(site, "c1", "c2")
     with pytest.raises(AssertionError, match="is not Synced"):
