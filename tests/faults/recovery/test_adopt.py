@@ -37,9 +37,9 @@ def created(monkeypatch: pytest.MonkeyPatch) -> list[DomainSpec]:
     return specs
 
 
-def add_image(site: Outage, **fields: Any) -> Image:
+def add_image(site: Outage, sha256: str = SHA256, **fields: Any) -> Image:
     usual = {"name": "debian", "format": ImageFormat.QCOW2, "arch": "amd64", "min_disk_gb": 1}
-    return images.add(site.db, Image(id=site.context.new_uuid(), file=ImageFile(SHA256, 1), **(usual | fields)))
+    return images.add(site.db, Image(id=site.context.new_uuid(), file=ImageFile(sha256, 1), **(usual | fields)))
 
 
 def rebuilt_guest(site: Outage, **marks: Any) -> dict[str, Any]:
@@ -95,3 +95,22 @@ def test_guest_keeps_its_firmware_if_its_image_is_added_with_another(site: Outag
 
     assert site.carry_out(forked(site, uuid).operation_id) == "done"
     assert [spec.firmware for spec in created] == [Firmware.BIOS]
+
+
+def test_image_that_is_added_after_the_rebuild_is_linked_by_the_next(site: Outage) -> None:
+    def results(*, dry_run: bool = False) -> list[str]:
+        audit = domain_audit.audit(site.context)
+        return [row["result"] for row in domain_audit.rebuild(site.context, audit, "test", dry_run=dry_run)]
+
+    uuid = rebuilt_guest(site, image_sha256=SHA256)["uuid"]
+    add_image(site, sha256="b" * 64)
+    assert results() == ["unchanged"]
+    images.remove(site.db, "debian")
+    image = add_image(site)
+    assert results(dry_run=True) == ["would restore"]
+    assert site.instance(uuid).image_id is None
+
+    assert results() == ["restored"]
+
+    assert taken(site, uuid).image_id == image.id
+    assert results() == []

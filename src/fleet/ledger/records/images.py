@@ -63,6 +63,9 @@ NEEDED_FILES = Sql(f"""
         UNION SELECT initrd_sha256, initrd_size_bytes, created_at FROM images WHERE initrd_sha256 <> ''
     ) files GROUP BY sha256, size_bytes ORDER BY size_bytes
 """)
+_LACKS_IMAGE = "image_id IS NULL AND origin = 'rebuilt' AND image <> '' AND state <> 'deleted'"
+UNLINKED = Sql(f"SELECT uuid, node_id FROM instances WHERE {_LACKS_IMAGE}")
+LINK = Sql(f"UPDATE instances SET image_id = :image_id, updated_at = {{now}} WHERE uuid = :uuid AND {_LACKS_IMAGE}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +124,15 @@ def remember(db: Database, image: Image) -> str:
         return known or image.id
 
     return db.unit(work)
+
+
+def unlinked_instances(db: Database) -> dict[str, int | None]:
+    """Return the node id of each instance that a rebuild of the ledger has recorded without its image, by uuid."""
+    return {row["uuid"]: row["node_id"] for row in UNLINKED.all(db)}
+
+
+def link(db: Database, instance_uuid: str, image_id: str) -> None:
+    db.unit(lambda conn: LINK.run(conn, uuid=instance_uuid, image_id=image_id))
 
 
 def require_free(db: Database, name: str) -> None:

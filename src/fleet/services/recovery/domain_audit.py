@@ -11,7 +11,7 @@ from fleet.ledger import updates
 from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances
+from fleet.ledger.records import images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
@@ -42,6 +42,7 @@ class Audit:
     differences: Sequence[DomainDifference]
     unanswered: Mapping[str, str]  # the reason, by node name
     domains_with_addresses: Mapping[str, Sequence[Domain]] = field(default_factory=dict)  # by node name
+    domains_without_image: Mapping[str, Sequence[Domain]] = field(default_factory=dict)  # likewise
 
     def one(self, wanted: str, node: str | None, *, has_domain: bool) -> DomainDifference:
         """Return the domain without a charge, or the charge without a domain, that an operator names."""
@@ -68,10 +69,13 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     """Ask one node, or all that can have a worker, and compare; change nothing."""
     unanswered: dict[str, str] = {}
     with_addresses: dict[str, list[Domain]] = {}
+    without_image: dict[str, list[Domain]] = {}
+    unlinked = images.unlinked_instances(ctx.database)
 
     def domains_of(asked: ComparedNode) -> Sequence[Domain]:
         domains = ask_whole_domains(ctx, asked.node_id, asked.name)
         with_addresses[asked.name] = list(filter(_has_addresses, domains))
+        without_image[asked.name] = [domain for domain in domains if unlinked.get(domain.uuid) == asked.node_id]
         return domains
 
     def compare(asked: ComparedNode) -> list[DomainDifference]:
@@ -87,7 +91,12 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     with ThreadPoolExecutor(PARALLEL_NODES) as pool:
         parts = list(pool.map(compare, [asked for asked in known if node or asked.backend not in WITHOUT_DRIVER]))
     found = [difference for part in parts for difference in part]
-    return Audit(found, dict(sorted(unanswered.items())), with_addresses)
+    return Audit(
+        differences=found,
+        unanswered=dict(sorted(unanswered.items())),
+        domains_with_addresses=with_addresses,
+        domains_without_image=without_image,
+    )
 
 
 def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
@@ -242,12 +251,30 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     note = str(error)
             if result == "skipped" and _has_addresses(domain):
                 incomplete.add(found.node.name)
-            row = {"node": found.node.name, "uuid": domain.uuid, "name": domain.name, "namespace": namespace}
-            yield {**row, "state": str(state_of(domain)), "result": result, "note": note}
+            yield _row(found.node.name, domain, result, note)
+    yield from _link_later_images(ctx, whole, dry_run=dry_run)
     if not dry_run:
         incomplete |= _take_later_joins(ctx, whole)
         address_list.complete(ctx.database)
         unknown_guests.after_rebuild(ctx.database, incomplete)
+
+
+def _link_later_images(ctx: NodeAccess, whole: Audit, *, dry_run: bool) -> Iterator[dict[str, Any]]:
+    """An earlier rebuild may have recorded an instance before its image was added again."""
+    for node, domains in sorted(whole.domains_without_image.items()):
+        for domain in domains:
+            image_id = adopt.image_id_of(ctx.database, domain)
+            if image_id is not None:
+                if not dry_run:
+                    images.link(ctx.database, domain.uuid, image_id)
+                yield _row(node, domain, "would restore" if dry_run else "restored", "its image is registered again")
+            elif domain.image_sha256:
+                yield _row(node, domain, "unchanged", _without_image(domain))
+
+
+def _row(node: str, domain: Domain, result: str, note: str) -> dict[str, Any]:
+    names = {"node": node, "uuid": domain.uuid, "name": domain.name, "namespace": adopt.namespace_of(domain)}
+    return {**names, "state": str(state_of(domain)), "result": result, "note": note}
 
 
 def _has_addresses(domain: Domain) -> bool:
@@ -272,7 +299,8 @@ def _without_image(domain: Domain) -> str:
     """Return what follows for an instance whose image the ledger does not know."""
     image = domain.request.get("image")
     if domain.image_sha256:
-        return f"image {image} is not registered: the instance cannot migrate"
+        remedy = f"add the file whose SHA-256 begins with {domain.image_sha256[:12]}, and rebuild again"
+        return f"image {image} is not registered: the instance cannot migrate or be evacuated; {remedy}"
     if image and domain.own_disk:
         return f"image {image} is not registered: its disk needs none, but `evacuate --rebuild` gives it an empty one"
     return ""

@@ -15,8 +15,8 @@
 - name: Ask whether to apply it
   ansible.builtin.pause:
     prompt: |-
-      If the notes name missing images, add them now, under their old names and with their --firmware.
-      `fleet storage leftovers` lists their files in {{ sf_blobs_path }}/images.
+      The rebuild records the guests and snapshots above in the ledger. It stops no guest and deletes no file.
+      You can put back missing images and snapshots afterwards.
       Type yes to apply the rebuild
   register: sf_rebuild_answer
   when: not sf_restore_rebuild | bool
