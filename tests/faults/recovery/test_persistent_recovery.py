@@ -111,6 +111,20 @@ def test_broken_agent_neither_proves_nor_leads_to_a_fallback_under_a_local_guest
     site.assert_nothing_restarts()
 
 
+def test_guest_restarts_when_room_appears_after_the_deadline(site):
+    site.schedule("cordoned", *OTHERS)
+    (site.agent.folder / "n1.off").touch()
+    site.turn()
+    task = site.step(evacuation(site))
+    execute(site.db, "UPDATE tasks SET deadline_at = 1")
+    assert site.step(task).state == "running"
+
+    site.schedule("enabled", "n2")
+
+    assert site.run(task).state == "done"
+    assert ledger_state(site, site.guest) == ("running", "n2", 1)
+
+
 def test_guest_that_waits_for_room_holds_up_no_other_recovery(site):
     site.schedule("cordoned", *OTHERS)
     site.request("n1", "off")

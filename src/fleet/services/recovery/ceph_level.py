@@ -14,7 +14,6 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import blocks
-from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.task import Task
@@ -45,14 +44,6 @@ def why_staying(db: Database, evacuation: Task, instance: InstanceView) -> str |
     if instance.state is InstanceState.DELETING:
         return "its delete waits until the node returns, or is known to be off"
     return None if is_covered(instance, covered_pools(db, evacuation.node)) else OUTSIDE_CEPH
-
-
-def await_block(db: Database, overdue: Task) -> Task:
-    """Renew the deadline while the block is pending. It would else end guests that no evacuation restarts."""
-    block = blocks.get(db, overdue.node)
-    if block is None or not block.is_pending:
-        return overdue
-    return tasks.renew_deadline(db, overdue)
 
 
 def _has_known_disks(instance: InstanceView) -> bool:

@@ -12,10 +12,9 @@ from typing import Final
 from fleet.ledger.records import leases, tasks
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.tasks import TaskActivity
-from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
+from fleet.model.task import UNSTARTED, MoveState, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
-from fleet.services.recovery import ceph_level
 from fleet.services.tasks import (
     drain,
     evacuate,
@@ -110,10 +109,10 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             return
         if task.overdue and task.kind is TaskKind.DRAIN:
             task = drain.allow_for_shutdowns(ctx, task)
+        if task.overdue and _is_unfinished_recovery(task):
+            task = tasks.renew_deadline(ctx.database, task)
         if task.overdue and task.kind is TaskKind.EVACUATE:
             task = waiting_replicas.renew_deadline(ctx, task)
-        if task.overdue and task.is_blocked_only:
-            task = ceph_level.await_block(ctx.database, task)
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)
@@ -126,3 +125,9 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             if waiting := [move for move in task.moves if move.disk_wait]:
                 reason += f"; {waiting[0].name} still {waiting[0].disk_wait}"
             steps.finish(ctx, task, TaskState.FAILED, reason)
+
+
+def _is_unfinished_recovery(task: Task) -> bool:
+    """An outage gets one automatic evacuation. If a deadline ended it, nothing would restart its waiting guests."""
+    is_automatic = task.kind is TaskKind.EVACUATE and not task.by
+    return is_automatic and bool(task.having(MoveState.MOVING, *UNSTARTED) or steps.retries(task))
