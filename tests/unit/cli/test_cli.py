@@ -1,5 +1,7 @@
 """Exit codes and output of the command line for unusual input and responses."""
 
+import io
+import sys
 import time
 from uuid import uuid4
 
@@ -39,6 +41,19 @@ def test_giving_up_a_node_with_instances_advises_an_evacuation_first(responses, 
     responses += [{"state": "missing"}, {"items": [{"name": "web"}], "next_cursor": None}]
     assert run(["node", "remove", "n1", "--lost"]) == 2
     assert "fleet node evacuate n1" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize(("typed", "is_requested"), [("\n", False), ("y\n", True)])
+def test_fencing_a_live_node_with_instances_asks_first(responses, capsys, monkeypatch, typed, is_requested):
+    monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+    for stream in (sys.stdin, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    responses += [{"state": "active"}, {"items": [{"name": "web"}], "next_cursor": None}, KeyboardInterrupt()]
+
+    run(["node", "fence", "n1"])
+
+    assert "Cut its power?" in capsys.readouterr().err
+    assert (responses == []) is is_requested
 
 
 def test_empty_image_name_is_a_usage_error(responses, capsys):

@@ -22,6 +22,7 @@ from fleet.cli.names import announce_foreign, resolve_instance, resolve_source
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
+from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
@@ -450,10 +451,15 @@ def fence(
     cli: CliContext,
     name: Name,
     check: Annotated[bool, Option("--check", help="Only read the power state; fail if a live node reads off")] = False,
+    yes: Annotated[bool, Option("--yes", help="Do not ask, even if the node is alive and has instances")] = False,
 ) -> None:
     """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""
     from fleet.client.waiting import poll
 
+    if not (check or yes) and has_terminal() and cli.api.get(_path(name))["state"] != "missing":
+        count = len(cli.api.get_all("/instances", node=name))
+        if count:
+            confirm_loss(f"node {name} is not missing, and its instances ({count}) stop at once", "Cut its power?")
     requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
     try:
         for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
