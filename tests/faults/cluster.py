@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -52,6 +52,8 @@ class Cluster:
 
     The daemons can be held at each of the fault `points`. `stack` ends everything.
     """
+
+    reconciler_settings: Mapping[str, str] = {}
 
     def __init__(self, stack: ExitStack, points: Collection[str], packages: Path | None) -> None:
         # The path of a migration's socket has at most 107 bytes.
@@ -104,9 +106,14 @@ class Cluster:
         return answers[-1].body
 
     def publish(self, *nodes: str) -> None:
-        self.rig.publish(
-            *nodes, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage, storage_pools=POOLS
-        )
+        for node in nodes or NODES:
+            pools = self.pools_of(node)
+            self.rig.publish(
+                node, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage, storage_pools=pools
+            )
+
+    def pools_of(self, node: str) -> dict[str, Any]:
+        return POOLS
 
     def set_scheduling(self, node: str, scheduling: Scheduling) -> None:
         def stored() -> bool:
@@ -135,7 +142,7 @@ class Cluster:
             self.daemons[name] = self.rig.start(name, faults=self._faults)
         elif name == "reconciler":
             fencing = {"FLEET_FENCE_FILE": str(self.fence_agent.file), "FLEET_API_URL": self._api_url}
-            self.daemons[name] = self.rig.start(name, faults=self._faults, more=fencing)
+            self.daemons[name] = self.rig.start(name, faults=self._faults, more={**fencing, **self.reconciler_settings})
         elif self._packages is None:
             pool = marked_pool(self.folder / name / POOL)
             more = {"FLEET_NODE_NAME": name, "FLEET_NODE_STORAGE_POOLS": f"{POOL}={pool.path}"}
@@ -173,10 +180,10 @@ class Cluster:
         yield
         self.start(name)
 
-    def lose(self, node: str) -> None:
-        """Cut a node's power, and let an hour pass for its last sample."""
+    def lose(self, node: str, *, keeps_power: bool = False) -> None:
+        """Silence a node, and let an hour pass for its last sample. Only a simulated one can keep its power."""
         self._stop(node)
-        if not self.hosts:
+        if not self.hosts and not keeps_power:
             for domain in self.rig.driver(node).domains():
                 self.rig.driver(node).stop(domain.uuid, force=True)
         own = "node_id = (SELECT id FROM nodes WHERE name = :node)"

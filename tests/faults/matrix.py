@@ -17,6 +17,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.model.domain import DomainState
 from fleet.model.node import Scheduling
 from fleet.services.recovery import fencing
+from tests.faults.ceph_level import Block, LiftBlock
 from tests.faults.cluster import DESTINATION, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.faults.scenarios import (
@@ -59,6 +60,7 @@ from tests.faults.scenarios import (
 from tests.support import fleet_setup
 
 DRIVERS: Final = ("simulated", "libvirt")
+CEPH: Final = "ceph"  # in place of a driver: the cluster of `ceph_level.py`
 COPYING: Final = "copying"
 """The only step without a fault point: libvirt copies the guest, slowed down by the test."""
 CONTROL_VICTIMS: Final = ("api", "worker", "reconciler", "redis", "mariadb")
@@ -213,6 +215,12 @@ STEPS: Final = (
     Step(Evacuate, "worker_after_settle_evacuate", DESTINATION),
     Step(AutoEvacuate, "reconciler_after_fencing_recorded", also="mariadb api"),
     Step(AutoEvacuate, "reconciler_after_power_off", also="mariadb redis"),
+    Step(Block, "reconciler_after_fencing_recorded"),
+    Step(Block, "reconciler_after_power_off", also="mariadb"),
+    Step(Block, "reconciler_after_fence_commit"),
+    Step(Block, "reconciler_after_blocklist_add", also="mariadb"),
+    Step(Block, "reconciler_after_move_commit", also="redis"),
+    Step(LiftBlock, "reconciler_after_blocklist_remove", also="mariadb"),
     Step(Return, "worker_after_hypervisor_clean"),
     Step(ReturnToLostGuest, "reconciler_before_restore_commit"),
     Step(Rebalance, "api_after_task_commit"),
@@ -239,6 +247,8 @@ class Case:
 def cases(driver: str) -> Iterator[Case]:
     """Yield each step with its victims. A simulated node consists of its worker."""
     for step in STEPS:
+        if issubclass(step.scenario, Block) != (driver == CEPH):
+            continue
         if driver == "libvirt" and step.scenario.storage:
             continue
         for victim in _victims(step):

@@ -441,10 +441,11 @@ class Outage(Scenario):
     """The source has lost its power."""
 
     home, rebuild = DESTINATION, True
+    keeps_power = False
 
     def prepare(self) -> None:
         super().prepare()
-        self.cluster.lose(SOURCE)
+        self.cluster.lose(SOURCE, keeps_power=self.keeps_power)
         if "fence" not in self.point:  # saves two timeouts of questions to the dead worker
             execute(self.rig.db, "UPDATE nodes SET worker = NULL WHERE name = :name", name=SOURCE)
 

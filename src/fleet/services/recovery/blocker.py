@@ -179,6 +179,7 @@ class _Round:
             for entry in missing:
                 self._require_current(block)
                 self.blocklist.add(entry)
+                self.ctx.fault("reconciler_after_blocklist_add")
             if missing:
                 self.listing = self.blocklist.read()
         except OSError as error:
@@ -205,6 +206,7 @@ class _Round:
                 if entry.is_own and entry.address in addresses:
                     self._require_current(block)
                     self.blocklist.remove(entry)
+                    self.ctx.fault("reconciler_after_blocklist_remove")
             self.listing = self.blocklist.read()
         except OSError as error:
             _store(self.ctx, self.lease, block, reason=error.strerror or str(error))
