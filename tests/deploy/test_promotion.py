@@ -10,12 +10,12 @@ from fleet.services.monitoring import replication_metrics
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from tests.servers import HOST, wait_until
-from tests.soak.runbooks import RECOVERY, add_account, blocks, mariadb_of_role, shell, sql
+from tests.soak.runbooks import add_account, blocks, mariadb_of_role, shell, sql
 
 pytestmark = pytest.mark.system
 
 [PROMOTE] = blocks("failover.md", "Promote a replica")
-RESUME, PROMOTE_UNCHECKED = blocks(RECOVERY, "When the promotion is refused")
+RESUME, PROMOTE_UNCHECKED = blocks("failover.md", "When the promotion is refused")
 [CONTINUE_ALONE] = blocks("failover.md", "Continue without a replica")
 WAIT_SECONDS = 60
 ROWS = 6

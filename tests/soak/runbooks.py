@@ -12,7 +12,6 @@ ROOT = Path(__file__).parents[2]
 ROLES = ROOT / "deploy/ansible/roles"
 # Pages are named from docs/operator.
 ALERTS = "../reference/alerts.md"
-RECOVERY = "../reference/limits/recovery.md"
 
 
 def blocks(page, heading):
@@ -25,7 +24,7 @@ def blocks(page, heading):
 def restore_by_hand():
     """Its last step refers to the commands of the rebuild."""
     _, rebuild = blocks("backup.md", "Rebuild without a backup")
-    return [*blocks(RECOVERY, "Restore by hand"), rebuild]
+    return [*blocks("restore-by-hand.md", "Restore by hand"), rebuild]
 
 
 def assert_replicates(primary, *replicas):

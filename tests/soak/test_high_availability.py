@@ -10,7 +10,7 @@ from tests.deploy.container_hosts import boot, has_room, qemu_pids
 from tests.deploy.images import build_wheel
 from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import FAILOVER_GROUPS, wait_until
-from tests.soak.runbooks import RECOVERY, assert_replicates, blocks, restore_by_hand
+from tests.soak.runbooks import assert_replicates, blocks, restore_by_hand
 
 GROUPS = FAILOVER_GROUPS | {"hypervisors": "c2 c3"}
 LOG_IN = """
@@ -95,7 +95,7 @@ def fail_over(c1, c2, c3):
         play(c2.site, "--limit", "!c1")
         assert_replicates(c2, c3)
         c2.run("systemctl restart mariadb")
-        page = (REPOSITORY / "docs/reference/limits/recovery.md").read_text()
+        page = (REPOSITORY / "docs/operator/failover.md").read_text()
         follow(c2, *re.findall(r"not rebuilt yet \| run `(.*?)`", page))
         assert_replicates(c2, c3)
     assert_works(c1, "c3")
@@ -106,7 +106,7 @@ def fail_over(c1, c2, c3):
 
 def restore(c1, c2, c3):
     create(c1, "deleted", "c2")
-    follow(c2, *blocks(RECOVERY, "Dump by hand"))
+    follow(c2, *blocks("restore-by-hand.md", "Dump by hand"))
     fleet(c1, "instance delete deleted --wait")
     create(c1, "new", "c2")
     steps = restore_by_hand()

@@ -18,7 +18,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.faults.scenarios import SMALL, Resize
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import HOST
-from tests.soak.runbooks import RECOVERY, add_account, blocks, restore_by_hand, shell, sql
+from tests.soak.runbooks import add_account, blocks, restore_by_hand, shell, sql
 from tests.support.fleet_setup import rows
 
 HELD = "worker_before_hypervisor_receive"
@@ -129,7 +129,7 @@ def back_up_during_drain(site):
     reached = site.hold(HELD)
     site.request("POST", "/nodes/n1/drain", {})
     site.wait(reached, "the drain begins its move")
-    [backup] = blocks(RECOVERY, "Dump by hand")
+    [backup] = blocks("restore-by-hand.md", "Dump by hand")
     shell(site.mariadb, backup.replace("--databases fleet", f"--databases {site.database}"))
     site.release(HELD)
     await_agreement(site)
