@@ -19,7 +19,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.layers import LayerTimes
+from tests.layers import LayerTimes, NotRun
 from tests.matrices import left_to_soak
 from tests.numbered import MARK, VectorCount
 from tests.ordering import FileOrder
@@ -89,6 +89,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LayerTimes(), "layer-times")
+    is_default_run = not (config.option.file_or_dir or config.option.system or config.option.lab or SOAK)
+    config.pluginmanager.register(NotRun(is_default_run=is_default_run), "not-run")
     if hasattr(config, "workerinput"):
         number = int(config.workerinput["workerid"].removeprefix("gw"))
         config.pluginmanager.register(FileOrder(number, config.workerinput["workercount"]), "file-order")

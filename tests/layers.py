@@ -1,14 +1,19 @@
-"""The slowest files and the time of each layer, before pytest's last line. A layer is the first folder under tests/."""
+"""Before pytest's last line: the time of each layer, and what did not run. A layer is the first folder under tests/."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Generator
 from pathlib import PurePosixPath
 
 import pytest
 
 OUTCOMES = ("passed", "failed", "skipped")
 FILES_SHOWN = 15
+OTHER_COMMANDS = (
+    "Not part of this command: crashes, playbooks, the browser and most real guests (./dev test --system), "
+    "KVM (./dev test --lab), and long runs (./dev soak)."
+)
 
 
 def layer_of(nodeid: str) -> str:
@@ -52,3 +57,29 @@ class LayerTimes:
         for layer in sorted(self.seconds, key=lambda name: -self.seconds[name]):
             counts = "".join(f"{self.outcomes[layer][word]:>9}" for word in OUTCOMES)
             terminalreporter.write_line(f"{layer:<14}{self.seconds[layer]:>9.1f}{counts}")
+
+
+class NotRun:
+    """Names each layer with skipped tests, so that a green run is not taken for a complete one."""
+
+    def __init__(self, *, is_default_run: bool) -> None:
+        self.is_default_run = is_default_run
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> Generator[None]:
+        yield  # pytest's own lists come first
+        stats = terminalreporter.stats
+        reasons: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        for report in stats.get("skipped", ()):
+            _file, _line, reason = report.longrepr
+            reasons[layer_of(report.nodeid)][reason.removeprefix("Skipped: ")] += 1
+        if not reasons and not self.is_default_run:
+            return
+        totals = Counter(layer_of(report.nodeid) for outcome in OUTCOMES for report in stats.get(outcome, ()))
+        terminalreporter.section("what did not run", yellow=bool(reasons))
+        for layer, counts in sorted(reasons.items()):
+            terminalreporter.write_line(f"{layer}: {counts.total()} of {totals[layer]} tests could not run", bold=True)
+            for reason, count in counts.most_common():
+                terminalreporter.write_line(f"{count:>7}  {reason}")
+        if self.is_default_run:
+            terminalreporter.write_line(OTHER_COMMANDS)

@@ -83,7 +83,7 @@ class Need:
 
 MARIADB = Need(
     name="MariaDB",
-    commands=("mariadbd", "mysqld"),
+    commands=("mariadbd",),  # `mysqld` may be MySQL
     # The core packages hold the server without the system service.
     packages=("mariadb-server-core", "mariadb-client-core"),
     override="FLEET_TEST_MARIADBD",
@@ -266,6 +266,8 @@ def find(need: Need) -> Program | Missing:
         return Program(path=wheel, source="wheel")
     command = "./dev test" if need in NEEDS else "./dev test --system"
     remedy = f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}"
+    if not shutil.which("apt-get"):
+        remedy = f"install {need.name} from your distribution, or give its path in {need.override}"
     if need.conda_package:
         remedy = f"put it on PATH, or install micromamba, with which {command} gets it"
     return Missing(
@@ -367,8 +369,10 @@ def _conda_install(need: Need) -> str:
 
 
 def _apt_install(packages: list[str]) -> str:
+    """Without `--no-remove`, MariaDB's packages would replace an installed MySQL."""
+    install = ("install", "-qq", "-y", "--no-remove", "--no-install-recommends")
     with _no_service_starts():
-        return _apt("update", "-qq") or _apt("install", "-qq", "-y", "--no-install-recommends", *packages)
+        return _apt("update", "-qq") or _apt(*install, *packages)
 
 
 def _apt_unpack(packages: list[str]) -> str:

@@ -16,12 +16,34 @@ NOWHERE = Need(
 )
 
 
-def test_missing_program_is_reported_with_remedy() -> None:
+@pytest.fixture
+def only_programs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """The one folder in which programs are found."""
+    monkeypatch.setattr("tests.provision.SYSTEM_FOLDERS", ())
+    monkeypatch.setattr("tests.provision.UNPACKED", tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv(MARIADB.override, raising=False)
+    monkeypatch.delenv(REDIS.override, raising=False)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("manager", "remedy"), [("apt-get", "apt-get install no-such-package"), ("dnf", "Nowhere from your distribution")]
+)
+def test_missing_program_is_reported_with_remedy(manager: str, remedy: str, only_programs: Path) -> None:
+    (only_programs / manager).touch(mode=0o755)
+
     found = find(NOWHERE)
 
     assert isinstance(found, Missing)
     assert "no-such-program-here" in str(found)
-    assert "apt-get install no-such-package" in str(found)
+    assert remedy in str(found)
+
+
+def test_mysql_is_not_taken_for_mariadb(only_programs: Path) -> None:
+    (only_programs / "mysqld").touch(mode=0o755)
+
+    assert isinstance(find(MARIADB), Missing)
 
 
 @pytest.mark.parametrize(("variable", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])
@@ -60,12 +82,8 @@ def test_missing_configured_program_fails_without_fallback(monkeypatch: pytest.M
     assert "/nowhere/redis-server" in str(found)
 
 
-def test_redis_falls_back_to_wheel(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr("tests.provision.SYSTEM_FOLDERS", ())
-    monkeypatch.setattr("tests.provision.UNPACKED", tmp_path)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.delenv(REDIS.override, raising=False)
-
+@pytest.mark.usefixtures("only_programs")
+def test_redis_falls_back_to_wheel() -> None:
     found = find(REDIS)
 
     assert isinstance(found, Program)
