@@ -120,7 +120,7 @@ class Creation:
         affinity = request.affinity_spec
         if affinity is not None and affinity.deprecated:
             events = (Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"), *events)
-        if nothing_to_boot.warnings(self.applicant.request, on.attributes):
+        if nothing_to_boot.lacks_image(self.applicant.request, on.attributes):
             events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning"),)
         backend = on.attributes.backend
         if not request.external and (backend in WITHOUT_DRIVER or on.attributes.awaits_worker()):

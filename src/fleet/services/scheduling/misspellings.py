@@ -26,10 +26,8 @@ def image_warnings(ctx: Context, request: PlacementRequest, nodes: NodeIndex) ->
     is_unregistered = bool(request.image) and request.image_needs is None and not request.snapshot
     if not is_unregistered or request.external or request.reason is not Reason.CREATE or not nodes.offers:
         return ()
-    similar = similar_images(ctx.database, request.image)
-    if not similar:
-        return ()
-    return (f"no image is called {shown(request.image)}, so no real node can boot it{did_you_mean(similar)}",)
+    remedy = did_you_mean(similar_images(ctx.database, request.image)) or "; see `fleet image list`"
+    return (f"no image is called {shown(request.image)}, so no real node can boot it{remedy}",)
 
 
 def may_misspell_tags(request: InstanceRequest) -> bool:

@@ -1,10 +1,11 @@
-"""The warning for a create without an image. It is valid, because simulated nodes need none."""
+"""The warnings for a valid create that boots nothing: it has no image, or its node is simulated."""
 
 from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.model.request import PlacementRequest, Reason
+from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.placement.fleet_columns import NodeAttributes
 
 EVENT: Final = "instance has nothing to boot"
@@ -12,9 +13,16 @@ WARNING: Final = "it has no image, so its guest has nothing to boot; create it w
 
 
 def warnings(request: PlacementRequest, node: NodeAttributes) -> tuple[str, ...]:
+    if is_simulated_in_trial(node.backend, node.labels):
+        is_new_guest = request.reason in {Reason.CREATE, Reason.FORK} and not request.external
+        return (NO_REAL_GUEST,) if is_new_guest else ()
+    return (WARNING,) if lacks_image(request, node) else ()
+
+
+def lacks_image(request: PlacementRequest, node: NodeAttributes) -> bool:
     has_real_guest = node.offer is not None and not request.external
     has_blank_disk = request.reason is Reason.CREATE and not request.image and not request.snapshot
-    return (WARNING,) if has_real_guest and has_blank_disk else ()
+    return has_real_guest and has_blank_disk
 
 
 def recorded_warnings(db: Database, uuid: str) -> tuple[str, ...]:
