@@ -276,6 +276,19 @@ def test_pipe_carries_every_byte_and_ends_when_guest_is_quiet(rig):
     assert (done.stdout, done.stderr) == (data.upper(), b"")
 
 
+def test_guest_that_does_not_answer_is_explained_and_stays_attached(rig):
+    uuid = rig.guest(rig.admin)
+    port = rig.driver.ports[uuid]
+    port.write = lambda _data: None  # as before its kernel has opened the port
+
+    with Terminal(*rig.command(uuid)) as terminal:
+        terminal.expect(b"Ctrl-]")
+        terminal.press(b"\r")
+        terminal.expect(b"it may still be booting")
+        port.received = b"booted"
+        terminal.expect(b"BOOTED")
+
+
 @pytest.mark.parametrize(("number", "exit_code"), [(None, 0), (signal.SIGTERM, 143), (signal.SIGINT, 130)])
 def test_terminal_is_raw_and_is_restored(rig, number, exit_code):
     with Terminal(*rig.command(rig.guest(rig.admin))) as terminal:

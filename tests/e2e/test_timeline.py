@@ -138,12 +138,15 @@ def timeline_entries(ended: Ended) -> list[str]:
 def test_events_print_as_text_oldest_first(fleet: Callable[..., Ended], tenant: As) -> None:
     made = created(tenant)
 
-    lines = timeline_entries(fleet("instance", "events", made["uuid"]))
+    brief = fleet("instance", "events", made["uuid"]).out.splitlines()
+    lines = timeline_entries(fleet("instance", "events", made["uuid"], "--verbose"))
     table = fleet("instance", "events", made["uuid"], "--simple").out.splitlines()
 
     assert re.fullmatch(rf"\d\d:\d\d:\d\d\.\d{{6}} {STARTED}", lines[0])
     assert f"{PLACED}: node {made['node']};" in lines[-1]
     assert sum("schedule at stage sufficient_idle_cpu: candidates: " in line for line in lines) == 1
+    assert PLACED in brief[1]
+    assert "--verbose" in brief[-1]
     assert table[0] == "at,level,message,payload"
 
 

@@ -41,7 +41,7 @@ as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
 |---|---|
 | none | Tables and text for people. The wording may change. |
 | `--json` | All fields. Errors are JSON too. |
-| `--simple` | One line per item, or `key,value` lines for a single object. |
+| `--simple` | One line per item, or `key,value` lines for a single object. Its lists are JSON, except in `metadata`. |
 | `--csv` | A header and one row per item. Unknown values are empty. |
 
 `--simple` does not quote. Use `--csv` or `--json` if a value can contain a comma.

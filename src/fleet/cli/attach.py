@@ -29,6 +29,7 @@ READS_AHEAD_MAX: Final = 1024  # the escape key works behind a paste of this man
 LAST_KEYS_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 3.0
 POLL_SECONDS: Final = 0.25
+NO_ANSWER: Final = "the guest has not answered; it may still be booting. Without --attach, you see its earlier output"
 
 
 def attach_terminal(cli: CliContext, instance: Mapping[str, Any], escape: EscapeKey) -> None:
@@ -124,15 +125,22 @@ class _Bridge:
 
     def _print_output(self) -> None:
         busy_at = time.monotonic()
-        while time.monotonic() - busy_at < QUIET_SECONDS:
+        is_silent = True
+        while True:
             try:
                 message = self._websocket.recv(POLL_SECONDS)
             except TimeoutError:
-                if self._input_is_done.is_set():
+                if time.monotonic() - busy_at < QUIET_SECONDS:
                     continue
+                if is_silent and self._written_bytes:
+                    _tell(NO_ANSWER)
+                    is_silent = False
+                if self._input_is_done.is_set():
+                    break
             else:
                 self._show(message)
-            busy_at = time.monotonic()
+                is_silent = is_silent and not isinstance(message, bytes)
+                busy_at = time.monotonic()
         self._outcome.put(None)
 
     def _show(self, message: bytes | str) -> None:

@@ -18,6 +18,17 @@ from fleet.model.timestamps import format_duration
 ITEMS_SHOWN_MAX: Final = 8
 RULES_SHOWN_MAX: Final = 2
 LEVELS: Final = ("info", "warning", "error")
+PLACED: Final = "instance placed"
+ROUTINE_STEPS: Final = (  # how their messages begin
+    "started scheduling",
+    "schedule inputs",
+    "schedule initial",
+    "schedule at stage",
+    "schedule have",
+    "schedule ordered",
+    "schedule final",
+    "schedule candidate admitted",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +56,19 @@ def show_events(cli: CliContext, path: str, options: EventOptions, default_limit
     events = cli.api.get_all(f"{path}/events", limit=limit + 1, newest_first="true", **options.query(), **query)
     if len(events) > limit:
         cli.output.text(f"… older events are left out: these are the newest {limit}; --limit shows more", style="dim")
-    print_events(cli.output, events[:limit][::-1])
+    events = events[:limit][::-1]
+    shows_steps = cli.output.is_verbose or options.message or query.get("scheduling") or not cli.output.is_human
+    shown = events if shows_steps else _without_placement_steps(events)
+    print_events(cli.output, shown)
+    if len(shown) < len(events):
+        cli.output.text("The routine steps of placements are left out; --verbose shows them", style="dim")
+
+
+def _without_placement_steps(events: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
+    """A refused create keeps its steps, because they say why."""
+    if not any(event["message"] == PLACED for event in events):
+        return events
+    return [event for event in events if event["level"] != "info" or not event["message"].startswith(ROUTINE_STEPS)]
 
 
 def print_events(output: Output, events: Sequence[Mapping[str, Any]]) -> None:

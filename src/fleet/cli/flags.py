@@ -31,13 +31,14 @@ class Commands(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         _skip_conversion(ctx, self.commands.get(args[0], self))
         if args[0] not in self.commands and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise self._unknown_command(ctx.command_path, args[0])
+            raise self._unknown_command(ctx.command_path, args[0], args[1:])
         return super().resolve_command(ctx, args)
 
-    def _unknown_command(self, path: str, word: str) -> Misused:
+    def _unknown_command(self, path: str, word: str, following: Sequence[str]) -> Misused:
         guessed = guesses.guess(word, self.commands, guesses.COMMANDS)
         hints = []
-        if not guessed and is_label(word):  # probably the name of an object
+        has_object = bool(following) and not following[0].startswith("-") and following[0] not in self.commands
+        if not guessed and is_label(word) and not has_object:  # probably the name of an object
             purposes = {"use": "select", "show": "show"}
             hints = [f"To {aim} it: {path} {name} {word}" for name, aim in purposes.items() if name in self.commands]
         if word in guesses.NESTED and not guessed and path == "fleet":

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final
 from typer import Exit, Option
 
 from fleet.cli.brief_refusal import brief_lines, is_refused_placement
+from fleet.cli.instance_text import warn_if_moved_to_simulated
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
@@ -109,5 +110,6 @@ def _await_members(
             except WaitFailed as error:
                 failures[name] = reworded(error)
             instance = cli.api.get(f"/instances/{member['uuid']}")
+            warn_if_moved_to_simulated(cli, instance, member["node"])
             member.update(node=instance["node"], state=instance["state"])
     return failures

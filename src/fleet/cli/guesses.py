@@ -21,6 +21,8 @@ COMMANDS: Final[Mapping[str, Sequence[str]]] = {
     **dict.fromkeys(("project", "tenant"), ("namespace",)),
     **dict.fromkeys(("volume", "volumes"), ("disk",)),
     **dict.fromkeys(("grow", "extend", "expand"), ("resize",)),
+    **dict.fromkeys(("exec", "shell", "login"), ("ssh",)),
+    **dict.fromkeys(("attach", "serial", "terminal", "vnc"), ("console",)),
     "ls": ("list",),
     "move": ("migrate",),
 }

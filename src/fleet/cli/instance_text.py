@@ -1,6 +1,7 @@
 """Printing an instance, and how to log in to its guest."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from fleet.cli.data_disk_option import describe_disk
@@ -8,10 +9,13 @@ from fleet.cli.event_text import describe_rule
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.hardware_text import describe_held
 from fleet.cli.network_option import describe_fixed, describe_interface
+from fleet.cli.output import warn
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
+from fleet.client import ApiError
 from fleet.model.labels import selector_text
+from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
@@ -73,6 +77,10 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
     endpoint = endpoint_of(instance)
     if endpoint is None:
         return
+    may_have_key = any(instance.get(name) for name in ("ssh_keys", "user_data_sha256", "snapshot", "rescue"))
+    if instance.get("image") and not may_have_key:
+        print_keyless_login(cli, instance, is_booting=is_booting)
+        return
     port = f"-p {endpoint.forwarded_port} " if endpoint.forwarded_port else ""
     cli.output.text()
     if is_booting:
@@ -84,9 +92,20 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
     cli.output.text(f"Log in: ssh {port}root@{endpoint.address}")
 
 
-def print_keyless_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
+def print_keyless_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: bool) -> None:
     """Only a real guest reports a machine type."""
     if instance["state"] == "running" and instance.get("machine"):
         full_name = qualified(instance["namespace"], instance["name"])
         attach = f"fleet instance console {full_name} --attach"
-        cli.output.text(f"\nThe guest is booting. It was given no SSH key; its serial console: {attach}")
+        booting = "The guest is booting. " if is_booting else ""
+        cli.output.text(f"\n{booting}It was given no SSH key; its serial console: {attach}")
+
+
+def warn_if_moved_to_simulated(cli: CliContext, instance: Mapping[str, Any], first_node: str | None) -> None:
+    """The answer to a create knows only its first node. The create may wait for another, or be redirected."""
+    if instance["node"] in {None, first_node} or instance.get("machine") or instance.get("external"):
+        return
+    with suppress(ApiError):  # only the admin may read a node
+        node = cli.api.get(f"/nodes/{instance['node']}")
+        if is_simulated_in_trial(node["backend"], node["labels"]):
+            warn(f"instance {instance['name']}: {NO_REAL_GUEST}")

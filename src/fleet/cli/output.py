@@ -55,6 +55,7 @@ class Output:
         self.is_json = form is OutputFormat.JSON
         self._console = console()
         self.width = terminal_width(sys.stdout)
+        self.is_verbose = verbose
         self.is_brief = self.is_human and self.width is not None and not verbose
 
     def reworded(self, text: str) -> str:
@@ -97,10 +98,10 @@ class Output:
         elif self.form is OutputFormat.CSV:
             self.rows(zip(*fields, strict=True))
         elif self.form is OutputFormat.SIMPLE:
-            # `key,value`, or `key,entry,value` for a map. Deeper values are Python literals.
+            # `key,value`, or `key,entry,value` for a map.
             for name, value in item.items():
                 rows = [(name, *entry) for entry in value.items()] if isinstance(value, Mapping) else [(name, value)]
-                self.lines(",".join("" if cell is None else str(cell) for cell in row) for row in rows)
+                self.lines(",".join(_simple_cell(cell, name) for cell in row) for row in rows)
         else:
             indent = max((len(name + GAP) for name, _ in fields), default=0)
             for name, value in fields:
@@ -273,6 +274,13 @@ def _pad(text: str, width: int, align_right: bool) -> str:
 
 def _cell(item: Mapping[str, Any], column: str) -> str:
     return _MICROSECONDS.sub("Z", printable(plain(item.get(column)), keep=""))
+
+
+def _simple_cell(value: Any, field: str) -> str:
+    """Lists and maps are JSON. In `metadata` they are Python literals, which scripts for Shaken Fist parse."""
+    if isinstance(value, Mapping | list) and field != "metadata":
+        return json.dumps(value, default=str)
+    return "" if value is None else str(value)
 
 
 def _csv_cell(value: Any) -> str:

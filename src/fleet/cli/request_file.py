@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from fleet.cli.data_disk_option import parse_disks
 from fleet.cli.field_names import API_NAMES
+from fleet.cli.guesses import SIMILARITY_MIN
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
@@ -19,6 +20,7 @@ from fleet.client.errors import reason
 from fleet.config.plain_file import read_plain, syntax_hints
 from fleet.model.affinity import RESERVED as AFFINITY_LISTS
 from fleet.model.guest import USER_DATA_BYTES_MAX
+from fleet.model.spelling import nearest
 from fleet.model.ssh_key import KEY_START, is_private_key, key_entries, parse_ssh_key
 from fleet.model.stored_request import StoredRequest
 
@@ -82,7 +84,7 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
     errors = []
     for key, value in section.items():
         if key not in KEYS[prefix]:
-            errors.append(f"{prefix}{key}: unknown; known: {known}")
+            errors.append(f"{prefix}{key}: {_advice(str(key), prefix) or f'unknown; known: {known}'}")
         elif f"{key}." in KEYS:
             fields, more = to_body({} if value is None else value, f"{key}.")
             body |= fields if key == "resources" else {key: fields}
@@ -102,6 +104,25 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
             except (ValueError, Misused) as error:
                 errors.append(f"{prefix}{key}: {error}")
     return body, errors
+
+
+def _advice(key: str, prefix: str) -> str | None:
+    """Say what to write for a key of another section, a field of the API, an option of the command or a typo."""
+    sections = {name: section for section in (*KEYS, prefix) for name in KEYS[section]}  # the key's own section wins
+    spelled = key.replace("-", "_")
+    field = FIELD_OF_KEY.get(spelled, spelled)
+    synonyms = [name for name in sections if FIELD_OF_KEY.get(name, name) == field]
+    meant = [key] if key in sections else synonyms or nearest(key, sections, SIMILARITY_MIN)
+    if not meant:
+        return None
+    name = meant[0]
+    section = sections[name]
+    place = f"under `{section.rstrip('.')}`" if section else "at the top level"
+    if name == key:
+        return f"belongs {place}"
+    if section == prefix:
+        return f"unknown; did you mean `{name}`?"
+    return f"unknown; did you mean `{name}` {place}?"
 
 
 def _convert(field: str, value: Any) -> Any:

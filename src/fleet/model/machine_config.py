@@ -144,7 +144,11 @@ class NodeKeys(ReservationKeys):
     node_devices_file: str = key("", or_empty(_PATH), "file that names the PCI devices which guests can get")
     node_region: str = key("", or_empty(_NAME), "the node's region" + _INITIAL)
     node_arch: str = key(None, _ARCH, "CPU architecture; not set: this machine's" + _INITIAL)
-    node_backend: str = key("libvirt", one_of(*BACKENDS), "the node's hypervisor" + _INITIAL)
+    node_backend: str = key(
+        "libvirt",
+        one_of(*BACKENDS),
+        "the node's hypervisor; on qemu and firecracker, fleet only places and runs no guest" + _INITIAL,
+    )
     node_is_hypervisor: bool = key("true", FLAG, "whether the node runs instances")
     node_sleepy_pool: bool = key("false", FLAG, "whether the node is reserved for sleepy instances" + _INITIAL)
     node_gpu_kind: str = key("", or_empty(_GPU_KIND), "kind of the GPUs that report no model" + _INITIAL)

@@ -192,3 +192,15 @@ def test_help_imports_no_command():
 
 def test_completion_offers_exactly_installed_strategies():
     assert completion.strategies() == sorted(all_strategies())
+
+
+@pytest.mark.parametrize(
+    ("words", "hint"),
+    [("exec web", "did you mean ssh?"), ("backup web", "instance --help"), ("web", "fleet instance show web")],
+)
+def test_unknown_verb_is_not_taken_for_a_name(words: str, hint: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["instance", *words.split()]) == USAGE
+
+    message = capsys.readouterr().err
+    assert hint in message
+    assert ("To show it" in message) == (words == "web")

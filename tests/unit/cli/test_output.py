@@ -352,3 +352,9 @@ def test_trailing_spaces_are_wrapped_in_linear_time():
     started = time.thread_time()
     assert wrap("a" + " " * 60_000, 80) == ["a"]
     assert time.thread_time() - started < 1
+
+
+def test_simple_record_has_json_lists_except_in_metadata(capsys: pytest.CaptureFixture[str]) -> None:
+    Output(OutputFormat.SIMPLE).record({"data_disks": [{"snapshot": True}], "metadata": {"tags": ["web"]}})
+
+    assert capsys.readouterr().out.splitlines() == ['data_disks,[{"snapshot": true}]', "metadata,tags,['web']"]

@@ -47,6 +47,24 @@ def test_node_and_host_must_agree():
     assert errors == ["placement.host: means the same as node, but differs; keep one of them"]
 
 
+@pytest.mark.parametrize(
+    ("document", "error"),
+    [
+        ({"cpus": 2}, "cpus: belongs under `resources`"),
+        ({"memory_mb": 512}, "memory_mb: unknown; did you mean `memory` under `resources`?"),
+        ({"resources": {"disk_gb": 9}}, "resources.disk_gb: unknown; did you mean `disk`?"),
+        ({"resources": {"image": "tiny"}}, "resources.image: belongs at the top level"),
+        ({"node": "a"}, "node: belongs under `placement`"),
+        ({"placement": {"rules": []}}, "placement.rules: unknown; did you mean `placement_rules` at the top level?"),
+        ({"ssh-key": []}, "ssh-key: unknown; did you mean `ssh_keys`?"),
+        ({"imgae": "tiny"}, "imgae: unknown; did you mean `image`?"),
+        ({"placement": {7: "a"}}, "placement.7: unknown; known: host, labels, node"),
+    ],
+)
+def test_wrong_key_names_the_right_one_and_its_section(document, error):
+    assert to_body(document)[1] == [error]
+
+
 def test_section_with_all_lines_commented_out_is_empty():
     assert to_body({"placement": None}) == ({"placement": {}}, [])
 

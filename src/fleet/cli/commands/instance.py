@@ -19,7 +19,7 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.guest_endpoint import endpoint_of
-from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
+from fleet.cli.instance_text import print_instance, print_keyless_login, print_login, warn_if_moved_to_simulated
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
@@ -141,12 +141,15 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
         raise
     _add_namesakes(cli, created, body)
     _warn(cli, created)
+    first_node = created["node"]
     if created.get("task_id"):
         follow_room(cli, created["task_id"], wait=waiting.wait, must_succeed=not body.get("wait_for_capacity_seconds"))
     if created["state"] == "pending":
         seconds = waiting.wait_seconds or body.get("wait_for_capacity_seconds", 0) + WAIT_SECONDS
         created = follow_pending(cli, created, seconds if waiting.wait else None)
     instance = wait_for(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
+    if waiting.wait:
+        warn_if_moved_to_simulated(cli, instance, first_node)
     if waiting.wait_for_address:
         reached = await_address(cli, instance, waiting)
         instance = reached.raw
@@ -157,7 +160,7 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
     if body.get("ssh_keys") or body.get("user_data"):
         print_login(cli, instance, is_booting=True)
     elif body.get("image"):
-        print_keyless_login(cli, instance)
+        print_keyless_login(cli, instance, is_booting=True)
 
 
 @app.command("list")
@@ -233,7 +236,7 @@ def events(
     why: Annotated[bool, Option("--why", help="Only explain how affinity affected the placement")] = False,
     expected: Annotated[str | None, Option(help="With --why: expected node", autocompletion=completion.nodes)] = None,
 ) -> None:
-    """Show the last 1000 events of an instance, including its placement stages. --json has all figures."""
+    """Show the last 1000 events of an instance. --verbose adds each step of its placements, and --json all figures."""
     if why and options != EventOptions():
         raise Misused("--why cannot be combined with event filters")
     if expected is not None and not why:

@@ -58,7 +58,7 @@ class NodeOptions:
     label: Annotated[list[str] | None, Option(metavar="K=V", help="A label; repeatable")] = None
     region: Annotated[str | None, Option(help="The node's region")] = None
     arch: Annotated[str | None, Option(help="amd64 or arm64")] = None
-    backend: Annotated[str | None, Option(help="libvirt, qemu, firecracker or simulated")] = None
+    backend: Annotated[str | None, Option(help="libvirt or simulated; for placement only: qemu, firecracker")] = None
     sleepy_pool: Annotated[bool | None, Option(help="Reserve the node for sleepy instances")] = None
     max_instances: Annotated[str | None, Option(help="The maximum number of instances, or unlimited")] = None
     gpu_kind: Annotated[str | None, Option(help="The kind of its GPUs, if they report no model")] = None

@@ -17,7 +17,8 @@ RUNNING = {"uuid": "1", "name": "web", "node": "a", "state": "running", "mac_add
 def create(monkeypatch, capsys):
     """Run the command against an instance that goes through these changes, and then stays as it is."""
     monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=count().__next__, sleep=lambda _seconds: None))
-    monkeypatch.setattr(Client, "request", lambda *_: {"uuid": "1", "state": "creating", "operation_id": "2"})
+    created = {"uuid": "1", "node": "a", "state": "creating", "operation_id": "2"}
+    monkeypatch.setattr(Client, "request", lambda *_: created)
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
     monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
