@@ -5,7 +5,8 @@ import statistics
 import sys
 from pathlib import Path
 
-from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import fetch
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.benchmarks import direct_console
 from tests.benchmarks.figures import Figure
 from tests.libvirt_node import LibvirtNode, libvirt_node

@@ -21,7 +21,7 @@ from fleet.storage.home import GuestHome
 from fleet.storage.rbd import commands
 from fleet.storage.rbd.images import RbdImages
 from fleet.trial.embedded_ceph.cluster import NODE_USER
-from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.guests import BOOT_SECTOR
 from tests.benchmarks.snapshots import seconds_of

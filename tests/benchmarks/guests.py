@@ -15,7 +15,8 @@ from typing import Any
 import psutil
 
 from fleet.client import Client
-from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import fetch
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.benchmarks import direct_guests
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import ProcessorTime

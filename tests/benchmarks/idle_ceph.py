@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from unittest.mock import patch
 
-from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.benchmarks import direct_guests, guests
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.idle_node import Schedule

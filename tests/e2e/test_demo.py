@@ -15,6 +15,7 @@ import psutil
 import pytest
 
 from fleet.client import Client
+from fleet.model.trial_node import NO_REAL_GUEST
 from fleet.trial.control_plane import this_machine_name
 from tests.e2e.served import METRICS, clean_environment
 from tests.hypervisor.conftest import host_packages
@@ -77,8 +78,19 @@ def test_demo_boots_guest_places_refuses_and_leaves_nothing_running(tmp_path: Pa
     assert re.search(r"None of the 13 nodes can take it: [^.]* short of ", " ".join(text.split())), text
     assert "sufficient_" not in text
     assert re.search(r"oversold 0, lost 0, stuck 0, ledger differences 0", text), text
-    assert "all well" in text
+    assert text.splitlines()[-1].startswith("all well: a real guest")
     assert not list((state / "pid").iterdir())
+
+
+def test_demo_on_a_machine_without_real_hosts_ends_by_saying_so(tmp_path: Path) -> None:
+    command = ["setarch", "linux32", *DEVMODE, "demo", "--state", str(tmp_path / "var")]
+
+    text = subprocess.check_output(command, text=True, env=clean_environment(), timeout=DEMO_SECONDS_MAX)
+
+    reason, verdict = text.splitlines()[-2:]
+    assert "use one with x86-64" in reason
+    assert verdict.startswith("no real guest ran")
+    assert "all well" not in text
 
 
 @pytest.fixture
@@ -166,7 +178,8 @@ def test_printed_commands_work_from_any_directory(
     )
 
     assert len(commands) == 6
-    assert (typed.returncode, typed.stderr) == (0, ""), typed
+    assert (typed.returncode, typed.stderr) == (0, 3 * f"warning: {NO_REAL_GUEST}\n"), typed  # also from `explain`
+    assert any(line.startswith("No real guest can run") for line in printed)
     assert "sim-11" in typed.stdout
     assert "running" in typed.stdout
     assert "node registered" in typed.stdout
@@ -204,7 +217,7 @@ def test_legacy_node_is_kept_while_it_has_instances(
 
     with admin(state, port) as caller:
         assert caller.send("GET", f"/nodes/{name}").status == 404
-    assert "simulated nodes only, no real guests: apt-get is not installed" in state.with_suffix(".out").read_text()
+    assert "simulated nodes only, no real guests: this machine lacks" in state.with_suffix(".out").read_text()
     last.terminate()
     last.wait(STOP_SECONDS_MAX)
 

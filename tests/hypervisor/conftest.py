@@ -20,7 +20,8 @@ import pytest
 
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import packages_folder
-from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import LIBRARIES, fetch
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.provision import UNPACKED, cannot_run
 from tests.servers import wait_until
 from tests.user_shell import download_environment

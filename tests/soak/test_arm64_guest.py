@@ -13,7 +13,7 @@ from fleet.hypervisor.libvirt import connection
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.host import AARCH64, read_host
 from fleet.model.disks import Disk
-from fleet.trial.embedded_hosts.packages import DOWNLOAD_SECONDS_MAX, output
+from fleet.trial.embedded_hosts.apt import DOWNLOAD_SECONDS_MAX, output
 from tests.hypervisor import conftest
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, UUID

@@ -15,7 +15,7 @@ import pytest
 
 from fleet.trial.embedded_ceph.cluster import BLOCKLIST_USER, NODE_USER, EmbeddedCeph
 from fleet.trial.embedded_ceph.programs import fetch_with_ceph
-from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.hypervisor.conftest import LibvirtHost
 from tests.provision import UNPACKED, cannot_run
 from tests.servers import wait_until

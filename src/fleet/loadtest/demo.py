@@ -86,7 +86,7 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
 def _show_guest(client: AdminClient, console: Console) -> None:
     """Boot a guest, migrate it while reading its web page, and delete it."""
     started = time.monotonic()
-    request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 128, "disk_gb": 1}
+    request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 256, "disk_gb": 1}
     # An API process prefers real nodes only once it has seen their workers' reports, up to three seconds late.
     created = client.request("POST", "/instances", request | {"placement": {"labels": {"kind": "real"}}})
     source = created["node"]

@@ -8,7 +8,7 @@ import typer
 
 from fleet.cli.flags import Commands
 from fleet.cli.output import console, echo
-from fleet.trial.devmode import power, run, running
+from fleet.trial.devmode import power, run, running, why_no_hosts
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 
 
@@ -25,12 +25,19 @@ def demo(
 
     started = time.monotonic()
     out = console()
-    echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
+    echo(out, "Starting a cluster on this machine", "bold")
     urls = {"database_url": database_url, "redis_url": redis_url}
     with running(130, state=state, port=port, real_hosts=hosts, reset=True, **urls) as plane:
         good = run_demo(AdminClient(plane.url, key=plane.admin_key()), out, guest=plane.packages is not None)
-    verdict, style = ("all well", "green") if good else ("something is wrong, see above", "red")
-    echo(out, f"{verdict}, {time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}", style)
+    echo(out, f"{time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}")
+    if not plane.packages:
+        echo(out, f"The real nodes did not start: {why_no_hosts(plane)}", "yellow")
+    if not good:
+        echo(out, f"something is wrong, see above{'' if plane.packages else '; no real guest ran'}", "red")
+    elif plane.packages:
+        echo(out, "all well: a real guest booted and migrated, and the simulated nodes passed", "green")
+    else:
+        echo(out, "no real guest ran; only the simulated nodes passed", "yellow")
     raise typer.Exit(0 if good else 1)
 
 

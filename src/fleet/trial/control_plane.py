@@ -37,7 +37,8 @@ from fleet.trial import simulated_provider
 from fleet.trial.embedded_ceph.cluster import POOL, EmbeddedCeph, holds_cluster
 from fleet.trial.embedded_ceph.programs import fetch_with_ceph
 from fleet.trial.embedded_hosts import nodes, power_switch
-from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_XTERM, CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_XTERM, fetch
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from fleet.trial.processes import Processes, StartFailed
 
 HOST: Final = "127.0.0.1"
@@ -95,6 +96,7 @@ class LocalControlPlane:
     api_command: tuple[str, ...] = ()  # replaces `sf-api`, for example with a profiler
     progress: Callable[[str], None] = lambda _text: None
     packages: Path | None = field(default=None, init=False)  # None: no real hosts are running
+    hosts_problem: str | None = field(default=None, init=False)  # why `real_hosts` had no effect
     ceph_cluster: EmbeddedCeph | None = field(default=None, init=False)
     _host_commands: dict[str, list[str]] = field(default_factory=dict, init=False)
 
@@ -191,6 +193,7 @@ class LocalControlPlane:
                 nodes.check_folders(self.state, Path(sys.executable), Path(__file__))
                 self.packages = fetch(nodes.packages_folder(self.state), self.progress)
             except CannotRunHosts as error:
+                self.hosts_problem = str(error)
                 self.progress(f"simulated nodes only, no real guests: {error}")
         config = self.state / "config"
         key_file = self.state / "admin.key"

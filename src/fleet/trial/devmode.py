@@ -15,6 +15,7 @@ from fleet.cli.outcome import Unexpected
 from fleet.cli.output import console, echo
 from fleet.client import ClientError
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.trial_node import TRIAL_LABELS
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
@@ -72,13 +73,15 @@ def run(
         if plane.packages:
             keys = sorted(Path(os.path.expanduser("~/.ssh")).glob("*.pub"))  # noqa: PTH111 - there may be no home
             ssh = f" --ssh-key {quote(str(keys[0]))}" if keys else ""
-            show(f"  fleet instance create web --image tiny --memory 128M --disk 1G --wait{ssh}")
+            show(f"  fleet instance create web --image tiny --memory 256M --disk 1G --wait{ssh}")
             show("  fleet instance migrate web --wait")
         show("  fleet node list")
         show(f"  fleet instance create hello --cpus 2 --memory 4G --disk 20G{pool} --label kind=simulated --wait")
         show(f"  fleet instance create db --cpus 8 --memory 32G --disk 20G{pool} --dedicated --wait")
         show(f"  fleet explain --cpus 60 --memory 4G{pool}")
         show("  fleet ctl audit")
+        if not plane.packages:
+            echo(console(), f"No real guest can run, because all nodes are simulated: {why_no_hosts(plane)}", "yellow")
         show("Ctrl-C stops everything and powers off the guests. Instances are kept.\n")
         plane.processes.wait_until("a signal arrives", plane.supervise, math.inf)
 
@@ -111,6 +114,10 @@ def power(
     echo(console(), f"{host} is {position}")
 
 
+def why_no_hosts(plane: "LocalControlPlane") -> str:
+    return plane.hosts_problem or "--no-hosts was given"
+
+
 @contextmanager
 def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlPlane"]:
     """Run the trial cluster, and turn a signal or a failed start into an exit code."""
@@ -121,7 +128,7 @@ def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlP
     for number, (threads, memory_gb, disk_gb, rack) in enumerate(NODES, start=1):
         size = {"cpu_threads": threads, "memory_mb": memory_gb * 1024, "disk_gb": disk_gb}
         size |= HARDWARE_BY_RACK.get(rack, {})
-        nodes.append({"name": f"sim-{number:02d}", "labels": {"kind": "simulated", "rack": rack}, **size})
+        nodes.append({"name": f"sim-{number:02d}", "labels": {**TRIAL_LABELS, "rack": rack}, **size})
     plane = LocalControlPlane(simulated=nodes, progress=lambda text: echo(out, f"  {text}"), **options)
     try:
         with interrupt_on_signals(), plane:
@@ -131,4 +138,6 @@ def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlP
         raise typer.Exit(exit_code_on_signal) from None
     except (StartFailed, Unexpected, ClientError) as error:
         echo(out, str(error), "red")
+        if plane.packages:
+            echo(out, f"The logs are in {plane.state / 'log'}. With --no-hosts, only the simulated nodes start.")
         raise typer.Exit(1) from None

@@ -1,6 +1,5 @@
 """Ceph's packages, and scripts that run their programs outside an embedded host."""
 
-import platform
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -21,10 +20,9 @@ def fetch_with_ceph(state: Path, progress: Callable[[str], None]) -> Path:
 
     QEMU loads an RBD driver only of its own build, so this cache has its own copy of the hosts' packages.
     """
-    is_debian_12 = platform.freedesktop_os_release().get("VERSION_ID") == "12"
-    programs = CLIENT_PACKAGES if is_debian_12 else (*CLIENT_PACKAGES, SECRET_DRIVER)
+    extras = Extras(programs=CLIENT_PACKAGES, if_offered=(SECRET_DRIVER,), servers=SERVER_PACKAGES, commands=("rbd",))
     folder = packages_folder(state).with_name("packages-with-ceph")
-    return fetch(folder, progress, Extras(programs=programs, servers=SERVER_PACKAGES, commands=("rbd",)))
+    return fetch(folder, progress, extras)
 
 
 def write_launchers(packages: Path, folder: Path) -> None:

@@ -13,7 +13,7 @@ from fleet.model.pool_setting import parse_pools
 from fleet.storage.pools import make_pool_of_fixed_size
 from fleet.sysfs.topology import cpus_of, read_cells
 from fleet.trial.embedded_hosts import machine
-from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from fleet.trial.processes import StartFailed
 
 NAMES: Final = ("host-a", "host-b")

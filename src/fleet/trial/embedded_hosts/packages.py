@@ -4,16 +4,15 @@ import contextlib
 import hashlib
 import os
 import platform
-import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from fleet.trial.embedded_hosts import machine, tiny
+from fleet.trial.embedded_hosts import installed, machine, tiny
+from fleet.trial.embedded_hosts.apt import STEP_SECONDS_MAX, Apt, output
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts, check_binding, check_machine
 
 # These are unpacked together with their missing dependencies.
 PROGRAMS: Final = (
@@ -27,38 +26,14 @@ PROGRAMS: Final = (
     "qemu-utils",
     "redis-server",
 )
-COMMANDS: Final = (
-    "libvirtd",
-    "virtlogd",
-    "virsh",
-    "qemu-system-x86_64",
-    "qemu-img",
-    "dropbear",
-    "busybox",
-    "redis-server",
-)
+COMMANDS: Final = (*installed.COMMANDS, "redis-server")
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 BINDING: Final = "python3-libvirt"
 XTERM: Final = "node-xterm"
 UNPACKED_XTERM: Final = "root/usr/share/nodejs/xterm"
-KERNEL: Final = "linux-image-cloud-amd64"
-PYTHONS: Final = {"12": "3.11", "13": "3.13"}  # by Debian release; the binding needs exactly this version
+KERNELS: Final = ("linux-image-cloud-amd64", "linux-image-virtual")  # of Debian and of Ubuntu
 
-PROBE_SECONDS_MAX: Final = 30
-STEP_SECONDS_MAX: Final = 180
-DOWNLOAD_SECONDS_MAX: Final = 900
 LOCK_SECONDS_MAX: Final = 1200  # the wait for another process that is fetching the packages
-
-# Kernel settings for user namespaces: name, blocking value, allowing value.
-SETTINGS: Final = (
-    ("kernel.unprivileged_userns_clone", "0", "1"),
-    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
-    ("user.max_user_namespaces", "0", "10000"),
-)
-
-
-class CannotRunHosts(Exception):
-    """This machine cannot run embedded hosts; the message has the reason and, if there is one, the remedy."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,6 +41,7 @@ class Extras:
     """Further packages. A cache folder keeps only one selection."""
 
     programs: tuple[str, ...] = ()  # like `PROGRAMS`
+    if_offered: tuple[str, ...] = ()  # programs that only some releases pack separately
     commands: tuple[str, ...] = ()  # like `COMMANDS`
     servers: tuple[str, ...] = ()  # of their dependencies, only the libraries are unpacked
 
@@ -79,11 +55,17 @@ def fetch(folder: Path, progress: Callable[[str], None], extras: Extras = NO_EXT
     The first call downloads about 60 MB, and the extras. Raises `CannotRunHosts`.
     """
     check_machine()
+    without_apt = None
+    if not shutil.which("apt-get"):
+        if extras != NO_EXTRAS:
+            raise CannotRunHosts(f"this machine has no apt-get to download {', '.join(extras.programs)}; use Debian")
+        without_apt = installed.find()
     folder.mkdir(parents=True, exist_ok=True)
-    # The folder name is a cache key: it changes with this code and with the installed commands.
-    installed = [name for name in (*COMMANDS, *extras.commands) if shutil.which(name, path="/usr/sbin:/usr/bin")]
+    # The folder name is a cache key: it changes with this code and with what is installed.
+    commands = [name for name in (*COMMANDS, *extras.commands) if shutil.which(name, path="/usr/sbin:/usr/bin")]
     sources = b"".join(Path(source).read_bytes() for source in (__file__, tiny.__file__))
-    ready = folder / hashlib.sha256(sources + repr((installed, extras)).encode()).hexdigest()[:12]
+    inputs = (commands, extras, without_apt, platform.libc_ver())
+    ready = folder / hashlib.sha256(sources + repr(inputs).encode()).hexdigest()[:12]
     try:
         lock = machine.lock(folder, LOCK_SECONDS_MAX)
     except BlockingIOError:
@@ -95,110 +77,72 @@ def fetch(folder: Path, progress: Callable[[str], None], extras: Extras = NO_EXT
                     os.close(machine.lock(old, 0))
                     shutil.rmtree(old)
             temporary = folder / "new"
-            fill(temporary, progress, extras)
+            if without_apt:
+                progress("using the installed libvirt, QEMU and kernel")
+                without_apt.fill(temporary)
+            else:
+                fill(temporary, progress, extras)
+            (temporary / "root" / machine.HOSTS.relative_to("/")).mkdir(parents=True)
             temporary.rename(ready)
     finally:
         os.close(lock)
+    check_binding(ready / "root")
     return ready
-
-
-def check_machine() -> None:
-    """Raise `CannotRunHosts` if this machine cannot run embedded hosts."""
-    system = platform.freedesktop_os_release()
-    release = system.get("VERSION_ID", "")
-    if system["ID"] != "debian" or release not in PYTHONS or platform.machine() != "x86_64":
-        raise CannotRunHosts(
-            f"this is {system.get('PRETTY_NAME', system['ID'])} on {platform.machine()}; "
-            "embedded hosts need Debian 12 or 13 on x86_64"
-        )
-    python = "{}.{}".format(*sys.version_info)
-    if python != PYTHONS[release]:
-        raise CannotRunHosts(
-            f"this is Python {python}, and {BINDING} of Debian {release} needs Python {PYTHONS[release]}; "
-            "remove .venv and start ./dev with /usr/bin/python3"
-        )
-    if not shutil.which("apt-get"):
-        raise CannotRunHosts("apt-get is not installed; it is needed to download the hosts' packages")
-    probe = [sys.executable, "-I", "-S", machine.__file__]
-    done = subprocess.run(probe, capture_output=True, text=True, timeout=PROBE_SECONDS_MAX, check=False)
-    if done.returncode != 0:
-        reason = (done.stderr.strip().splitlines() or ["no reason given"])[-1]
-        changes = [f"{name}={good}" for name, bad, good in SETTINGS if setting(name) == bad]
-        remedy = (
-            f"allow them with: sysctl -w {' '.join(changes)}" if changes else "a container must be privileged for it"
-        )
-        raise CannotRunHosts(f"this machine refuses user namespaces ({reason}); {remedy}")
-
-
-def setting(name: str) -> str:
-    """Return a kernel setting, or an empty string if it does not exist."""
-    path = Path("/proc/sys", *name.split("."))
-    return path.read_text().strip() if path.exists() else ""
 
 
 def fill(folder: Path, progress: Callable[[str], None], extras: Extras) -> None:
     """Download and unpack the packages and build the image."""
-    for name in ("lists/partial", "archives/partial", "downloads", "root/usr", "kernel"):
-        (folder / name).mkdir(parents=True)
-    options = {
-        "Dir::State::lists": folder / "lists",
-        "Dir::Cache": folder,
-        "Debug::NoLocking": 1,
-        "APT::Sandbox::User": "root",
-        "Acquire::Retries": 2,
-        "Acquire::http::Timeout": 30,
-    }
-    flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
+    downloads = folder / "downloads"
+    downloads.mkdir(parents=True)
+    apt = Apt(folder / "apt")
     progress("looking for libvirt and QEMU in the distribution's packages")
-    output(["apt-get", *flags, "update", "-qq", "-o", "APT::Update::Error-Mode=any"], STEP_SECONDS_MAX)
-    simulate = ["apt-get", *flags, "install", "-s", "--no-install-recommends"]
-    simulated = output([*simulate, *PROGRAMS, *extras.programs], STEP_SECONDS_MAX)
-    if extras.servers:
-        dependencies = output(["apt-cache", *flags, "depends", *extras.servers], STEP_SECONDS_MAX)
-        libraries = re.findall(r"Depends: (lib\S+)", dependencies)
-        simulated += output([*simulate, "--no-upgrade", *libraries], STEP_SECONDS_MAX)
-    [kernel] = re.findall(
-        r"Depends: (linux-image-\S+)", output(["apt-cache", *flags, "depends", KERNEL], STEP_SECONDS_MAX)
-    )
-    names = sorted({*re.findall(r"^Inst (\S+)", simulated, re.MULTILINE), *extras.servers, BINDING, kernel})
-    progress(f"downloading {len(names)} packages, once")
-    output(["apt-get", *flags, "download", "-qq", *names], DOWNLOAD_SECONDS_MAX, folder / "downloads")
+    programs, kernel = choose(apt, extras)
+    progress(f"downloading {len(programs) + len(kernel)} packages, once")
+    apt.download([*programs, *kernel], downloads)
     try:
-        output(["apt-get", *flags, "download", "-qq", XTERM], STEP_SECONDS_MAX, folder / "downloads")
+        apt.download([XTERM], downloads)
     except CannotRunHosts as error:  # the hosts run without it
         progress(f"the web console has no terminal until you install {XTERM}: {error}")
-        for partial in (folder / "downloads").glob(f"{XTERM}_*"):
+        for partial in downloads.glob(f"{XTERM}_*"):
             partial.unlink()
     progress("unpacking them")
-    for package in (folder / "downloads").iterdir():
-        target = "kernel" if package.name.startswith(kernel) else "root"
+    for package in downloads.iterdir():
+        target = "kernel" if package.name.partition("_")[0] in kernel else "root"
         output(["dpkg-deb", "-x", str(package), str(folder / target)], STEP_SECONDS_MAX)
     # Debian's /bin and /lib are links to those in /usr.
     for name in ("bin", "sbin", "lib"):
         if (folder / "root" / name).is_dir():
             shutil.copytree(folder / "root" / name, folder / "root/usr" / name, symlinks=True, dirs_exist_ok=True)
-    (folder / "root" / machine.HOSTS.relative_to("/")).mkdir()
-    tiny.build(folder / "kernel", folder / "root", folder)
-    for name in ("lists", "archives", "downloads", "kernel"):
+    image = next(folder.glob("kernel/boot/vmlinuz-*"), None)
+    if image is None:
+        raise CannotRunHosts(f"there is no /boot/vmlinuz in {' or '.join(kernel)}; Debian 12 and 13 are known to work")
+    tiny.build(tiny.Kernel(image, folder / "kernel"), folder / "root", folder)
+    for name in ("apt", "downloads", "kernel"):
         shutil.rmtree(folder / name)
 
 
-def output(command: list[str], seconds: float, folder: Path | None = None) -> str:
-    """Run a command in a folder and return its output. Raises `CannotRunHosts`."""
-    environment = {**os.environ, "LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"}
+def choose(apt: Apt, extras: Extras) -> tuple[list[str], list[str]]:
+    """Return the packages of the hosts, and those of the guests' kernel."""
+    remedy = "add a source that has them (on Ubuntu: sudo add-apt-repository universe)"
     try:
-        done = subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=seconds,
-            env=environment,
-            cwd=folder,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        raise CannotRunHosts(f"{command[0]} did not end within {seconds} s") from None
-    if done.returncode != 0:
-        raise CannotRunHosts(f"{command[0]} failed: {' '.join(done.stderr.splitlines()[-3:])}")
-    return done.stdout
+        apt.update()
+    except CannotRunHosts as error:  # the broken source may be one that the hosts do not need
+        remedy = f"check the network and apt's sources, because {error}"
+    required = (*PROGRAMS, BINDING, *extras.programs, *extras.servers)
+    offered = apt.offered([*required, *KERNELS, *extras.if_offered])
+    missing = [name for name in required if name not in offered]
+    kernels = [name for name in KERNELS if name in offered]
+    if not kernels:
+        missing.append(" or ".join(KERNELS))
+    if missing:
+        raise CannotRunHosts(f"apt does not offer {', '.join(missing)}; {remedy}")
+
+    images = apt.dependencies(kernels[:1], "linux-image-") or kernels[:1]
+    modules = apt.dependencies(images, "linux-modules-")  # Ubuntu packs them separately, and compresses them with zstd
+    wanted = [*PROGRAMS, *extras.programs, *offered.intersection(extras.if_offered)]
+    if modules:
+        wanted.append("zstd")
+    programs = {BINDING, *extras.servers, *apt.would_install(*wanted)}
+    if extras.servers:
+        programs.update(apt.would_install("--no-upgrade", *apt.dependencies(extras.servers, "lib")))
+    return sorted(programs), [*images, *modules]

@@ -1,8 +1,8 @@
-"""The image `tiny`: the distribution's cloud kernel and an initramfs of busybox and dropbear.
+"""The image `tiny`: the distribution's kernel and an initramfs of busybox and dropbear.
 
-It boots in 96 MiB and prints `FLEET-UP`. It reads a cloud-init NoCloud seed, takes its addresses from there or by DHCP,
-and serves SSH on port 22 and a page on port 80. The ACPI power button turns it off. The root disk is formatted if it is
-empty and is mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as
+With Debian's kernel it boots in 96 MiB. It prints `FLEET-UP`, reads a cloud-init NoCloud seed, takes its addresses from
+there or by DHCP, and serves SSH on port 22 and a page on port 80. The ACPI power button turns it off. The root disk is
+formatted if it is empty and is mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as
 `/dev/disk/by-id/virtio-NAME`.
 
 The serial port has a root shell, and `service ssh stop|start` switches the SSH server. User data that starts with `#!`
@@ -13,8 +13,11 @@ import gzip
 import lzma
 import re
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 
 # `build` adds their dependencies, which it reads from the module files.
 MODULES: Final = (
@@ -30,12 +33,14 @@ MODULES: Final = (
     "pvpanic-pci",
 )
 LOADER: Final = "/lib64/ld-linux-x86-64.so.2"
-LOADER_SECONDS_MAX: Final = 30
+ELF_HEAD_BYTES: Final = 4096  # a program that needs libraries names its loader here
+COMMAND_SECONDS_MAX: Final = 30
 
 INIT: Final = r"""#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /seed /tmp /run /var/log /root/.ssh /www /data /usr
 /bin/busybox ln -s lib /lib64
 /bin/busybox ln -s ../bin /usr/bin
+/bin/busybox ln -s ../lib /usr/lib
 /bin/busybox --install -s /bin
 export PATH=/bin
 mount -t proc proc /proc
@@ -222,20 +227,25 @@ ttyS0::respawn:-/bin/sh
 """
 
 
-def build(kernel: Path, root: Path, target: Path) -> None:
-    """Write `vmlinuz` and `initramfs` into `target`, from an unpacked kernel package and the other packages' root."""
-    [image] = (kernel / "boot").glob("vmlinuz-*")
-    (target / "vmlinuz").write_bytes(image.read_bytes())
+@dataclass(frozen=True)
+class Kernel:
+    image: Path
+    modules: Path  # a folder that has them at any depth
 
-    found = {path.name.split(".")[0].replace("-", "_"): path for path in kernel.glob("**/*.ko*")}
+
+def build(kernel: Kernel, root: Path, target: Path) -> None:
+    """Write `vmlinuz` and `initramfs` into `target`. `root` has the unpacked programs. Raises `CannotRunHosts`."""
+    (target / "vmlinuz").write_bytes(kernel.image.read_bytes())
+
+    found = {path.name.split(".")[0].replace("-", "_"): path for path in kernel.modules.glob("**/*.ko*")}
     modules: dict[str, bytes] = {}
 
     def add(name: str) -> None:
         path = found.get(name)  # absent: built into the kernel
         if path is None or name in modules:
             return
-        content = lzma.decompress(path.read_bytes()) if path.suffix == ".xz" else path.read_bytes()
-        [needed] = re.findall(rb"\0depends=([^\0]*)\0", content)
+        content = _read_module(path, root)
+        needed = b",".join(re.findall(rb"\0depends=([^\0]*)\0", content))
         for other in needed.decode().split(","):
             add(other.replace("-", "_"))
         modules[name] = content
@@ -243,10 +253,10 @@ def build(kernel: Path, root: Path, target: Path) -> None:
     for name in MODULES:
         add(name.replace("-", "_"))
 
-    def program(name: str) -> Path:
-        return next(path for path in (root / "usr" / name, Path("/usr", name)) if path.exists())
-
-    dropbear = program("sbin/dropbear")
+    busybox = _program("busybox", root)
+    if LOADER.encode() in busybox.read_bytes()[:ELF_HEAD_BYTES]:
+        raise CannotRunHosts(f"{busybox} needs libraries; install a statically linked busybox")
+    dropbear = _program("dropbear", root)
     files: dict[str, tuple[int, bytes]] = {
         "init": (0o755, INIT.encode()),
         "etc/hotplug": (0o755, HOTPLUG.encode()),
@@ -263,22 +273,49 @@ def build(kernel: Path, root: Path, target: Path) -> None:
         "etc/group": (0o644, b"root:x:0:\n"),
         "etc/shells": (0o644, b"/bin/sh\n"),
         "etc/acpi/PWRF/00000080": (0o755, b"#!/bin/sh\nexec poweroff\n"),
-        "bin/busybox": (0o755, program("bin/busybox").read_bytes()),
+        "bin/busybox": (0o755, busybox.read_bytes()),
         "bin/dropbear": (0o755, dropbear.read_bytes()),
         "modules/order": (0o644, "\n".join(modules).encode()),
         **{f"modules/{name}": (0o644, content) for name, content in modules.items()},
     }
-    listed = subprocess.run(
-        [LOADER, "--list", dropbear],
-        env={"LD_LIBRARY_PATH": str(root / "usr/lib/x86_64-linux-gnu")},
-        capture_output=True,
-        text=True,
-        timeout=LOADER_SECONDS_MAX,
-        check=True,
-    )
-    for library in map(Path, re.findall(r"(/\S+) \(0x", listed.stdout)):
+    for library in _libraries_of(dropbear, root):
         files[f"lib/{library.name}"] = (0o755, library.read_bytes())
     (target / "initramfs").write_bytes(gzip.compress(newc_archive(files), 6, mtime=0))
+
+
+def find_program(name: str, root: Path) -> Path | None:
+    return next((path for path in (root / "usr/bin" / name, root / "usr/sbin" / name) if path.exists()), None)
+
+
+def _program(name: str, root: Path) -> Path:
+    found = find_program(name, root) or find_program(name, Path("/"))
+    if found is None:
+        raise CannotRunHosts(f"the guests' image cannot be built without {name}; install it")
+    return found
+
+
+def _read_module(path: Path, root: Path) -> bytes:
+    match path.suffix:
+        case ".xz":
+            return lzma.decompress(path.read_bytes())
+        case ".gz":
+            return gzip.decompress(path.read_bytes())
+        case ".zst":
+            return _output([_program("zstd", root), "--decompress", "--stdout", path], root)
+    return path.read_bytes()
+
+
+def _libraries_of(program: Path, root: Path) -> list[Path]:
+    listing = _output([LOADER, "--list", program], root).decode()
+    return [Path(path) for path in re.findall(r"(?m)^\s*(?:\S+ => )?(/.+) \(0x", listing)]
+
+
+def _output(command: list[str | Path], root: Path) -> bytes:
+    environment = {"LD_LIBRARY_PATH": str(root / "usr/lib/x86_64-linux-gnu")}
+    done = subprocess.run(command, env=environment, capture_output=True, timeout=COMMAND_SECONDS_MAX, check=False)
+    if done.returncode != 0:
+        raise CannotRunHosts(f"the guests' image cannot be built: {done.stderr.decode(errors='replace').strip()}")
+    return done.stdout
 
 
 def newc_archive(files: dict[str, tuple[int, bytes]]) -> bytes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import platform
 import shutil
 import signal
 import subprocess
@@ -21,7 +20,8 @@ from fleet.hypervisor.libvirt.boot.guest_files import seed
 from fleet.model.interfaces import Interface
 from fleet.trial.embedded_hosts import machine, packages
 from fleet.trial.embedded_hosts.nodes import check_folders
-from fleet.trial.embedded_hosts.packages import CannotRunHosts, check_machine, fetch
+from fleet.trial.embedded_hosts.packages import fetch
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, LibvirtHost, TinyImage
 from tests.servers import free_port
 
@@ -330,6 +330,7 @@ def test_interrupted_download_restarts(tmp_path: Path, monkeypatch: pytest.Monke
         (folder / "whole").touch()
 
     monkeypatch.setattr(packages, "fill", fill)
+    monkeypatch.setattr(packages, "check_binding", lambda _root: None)
     with pytest.raises(KeyboardInterrupt):
         fetch(tmp_path, print)
 
@@ -341,26 +342,8 @@ def test_interrupted_download_restarts(tmp_path: Path, monkeypatch: pytest.Monke
     assert filled == ["half", "whole"]
 
 
-@pytest.mark.parametrize(
-    ("owner", "name", "value", "message"),
-    [
-        (platform, "freedesktop_os_release", lambda: {"ID": "fedora", "PRETTY_NAME": "Fedora 40"}, "Fedora 40 on"),
-        (platform, "machine", lambda: "aarch64", "on aarch64; embedded hosts need Debian"),
-        (sys, "version_info", (3, 14, 0), "needs Python 3.1"),
-        (shutil, "which", lambda _name: None, "apt-get is not installed"),
-    ],
-)
-def test_unsupported_machine_gets_reason(
-    owner: object, name: str, value: object, message: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(owner, name, value)
-
-    with pytest.raises(CannotRunHosts, match=message):
-        check_machine()
-
-
 def test_refused_user_namespaces_are_named_with_setting() -> None:
-    code = "from fleet.trial.embedded_hosts.packages import check_machine; check_machine()"
+    code = "from fleet.trial.embedded_hosts.requirements import check_machine; check_machine()"
     # The limit is set only inside a separate user namespace.
     refuse = "echo 0 >/proc/sys/user/max_user_namespaces && exec "
     command = ["unshare", "-Ur", "sh", "-c", refuse + '"$@"', "sh", sys.executable, "-c", code]
