@@ -133,10 +133,8 @@ def test_failed_boot_releases_the_disk(site):
     assert (instance.state, instance.rescue, charged(site)) == ("stopped", None, (12, 20))
 
 
-def test_disk_that_cannot_be_removed_stays_charged_and_holds_up_no_start(site):
+def test_disk_that_cannot_be_removed_is_given_up_and_holds_up_no_start(site):
     finish(site, "/rescue", image="tools")
     with patch.object(SimulatedHypervisor, "remove_rescue", side_effect=refused("it is busy")):
-        assert finish(site, "/stop").rescue.is_over
-        assert (finish(site, "/start").state, charged(site)) == ("running", (15, 20))
-
-    assert (finish(site, "/stop").rescue, charged(site)) == (None, (12, 20))
+        assert (finish(site, "/stop").rescue, charged(site)) == (None, (12, 20))
+        assert finish(site, "/start").state == "running"
