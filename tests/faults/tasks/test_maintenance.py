@@ -67,6 +67,7 @@ def test_no_guest_is_stopped_without_consent(site: Outage, starts_late: bool) ->
     assert (*states_of_n1(site), site.instance(uuid).state) == ("left_out", "enabled", "running")
     assert "pinned" in n1(site).unmovable[0]["why"]
     assert ("--ignore-pins" in n1(site).unmovable[0]["why"]) is not starts_late
+    assert n1(site).why.endswith("on it; --ignore-pins moves such guests away and back")
 
 
 def test_a_node_opens_only_with_a_new_sample_and_an_answer(site: Outage, stopped: str) -> None:

@@ -8,11 +8,12 @@ import yaml
 
 from fleet.ledger.backup import history as backup_history
 from fleet.ledger.checks import troubles
+from fleet.ledger.quotas import quota_limits
 from fleet.ledger.records import namespaces, snapshot_schedules, summaries
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
-from fleet.services.monitoring import attention, guest_troubles, node_troubles, overview, rule_check
+from fleet.services.monitoring import attention, exceeded_limits, guest_troubles, node_troubles, overview, rule_check
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.power import change_power
 from tests.support import fleet_setup, placement_setup, time_travel
@@ -29,6 +30,7 @@ CALM = {
     "halted_guests": NONE,
     "maintenance": None,
     "failed_operations": NONE,
+    "exceeded_limits": NONE,
     "broken_rules": 0,
     "overdue_snapshots": NONE,
     "seconds_without_backup": None,
@@ -221,3 +223,20 @@ def test_backup_is_overdue_when_the_alert_says_so():
     (rule,) = [rule for group in groups for rule in group["rules"] if rule.get("alert") == "FleetBackupOverdue"]
 
     assert rule["expr"].endswith(f"> {attention.BACKUP_OVERDUE_SECONDS / DAY:g} * {DAY}")
+
+
+def test_use_above_a_quota_or_a_claim_is_shown_to_its_tenant_and_the_admin(db, node, lease):
+    def seen_by(namespace):
+        exceeded_limits.store(db, lease)
+        found = attention.read(db, namespace).exceeded_limits.items
+        return [(one.namespace, one.kind, one.resource, one.used, one.limit) for one in found]
+
+    guest(db, node)
+    quota_limits.put(db, "shop", lambda _: {"instances": 0})
+    fleet_setup.claim(db, limit=(2, 64, 1), used=(9, 64, 0), namespace="other")
+
+    assert seen_by("shop") == [("shop", "quota", "instances", 1, 0)]
+    assert seen_by("other") == [("other", "claim", "cpus", 9, 2)]
+    assert seen_by(None) == seen_by("shop") + seen_by("other")
+    quota_limits.put(db, "shop", lambda _: {"instances": 1})
+    assert seen_by(None) == seen_by("other")

@@ -84,6 +84,8 @@ def test_top_shows_fresh_figures_of_own_guests_from_their_own_node(db):
             ("starved", None)
         ]
         assert stranger.get("/top?node=n1").status_code == 403
+        assert [guest["name"] for guest in client.get(f"/top?uuid={starved}").json()["busiest"]] == ["starved"]
+        assert stranger.get(f"/top?uuid={busy}").json()["total"] == 0
 
         publish(db, "n1", {busy: [0.9]}, age_seconds=500)
         assert client.get("/top").json()["total"] == 0

@@ -27,6 +27,7 @@ from fleet.api.schemas import (
     source,
 )
 from fleet.ledger.checks.verify import verify
+from fleet.ledger.records import audit_names
 from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
 from fleet.model.input_errors import kind_of
@@ -218,12 +219,20 @@ class ResourcesAnswer(ResponseModel):
 class AuditEventAnswer(EventAnswer):
     object_type: str
     object_id: str
+    instance_name: str | None = Field(
+        None, description="`NAMESPACE/NAME`, also of a deleted instance; in `system`, `NAME`"
+    )
     by: str | None = source("payload.by", None, "the caller; null for an automatic event")
 
 
 class AuditSearch(EventSearch):
     object_type: ObjectType | None = Field(None, description="only this type of object")
-    object_id: str | None = Field(None, min_length=1, max_length=63, description="only this name or uuid")
+    object_id: str | None = Field(
+        None,
+        min_length=1,
+        max_length=127,
+        description="only this name or uuid; an instance may be deleted, and written `NAMESPACE/NAME`",
+    )
     by: str | None = Field(
         None, min_length=1, max_length=255, description="only this caller, `namespace/` or `prefix*`"
     )
@@ -358,4 +367,9 @@ def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswe
 @reads_only
 def list_events(ctx: ContextDep, caller: AdminDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
     """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
-    return search.stored(ctx, AuditEventAnswer)
+    named = audit_names.instances_named(ctx.database, search.object_id) if search.object_id else []
+    page = search.stored(ctx, AuditEventAnswer, named_instances=named)
+    uuids = {event.object_id for event in page.items if event.object_type == "instance"}
+    names = audit_names.by_uuid(ctx.database, uuids)
+    items = [event.model_copy(update={"instance_name": names.get(event.object_id)}) for event in page.items]
+    return Page(items=items, next_cursor=page.next_cursor)

@@ -10,7 +10,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import attention, expiring
+from fleet.services.monitoring import attention, exceeded_limits, expiring
 
 router = make_router("instances", "/attention")
 
@@ -73,6 +73,19 @@ class ExpiryAnswer(ResponseModel):
     command: str = Field(description="Renews it, if the playbooks manage it")
 
 
+class ExceededLimitAnswer(ResponseModel):
+    namespace: str
+    kind: exceeded_limits.Kind
+    resource: str = Field(description="Such as `cpus`, `memory_mb` or `gpus`")
+    used: int
+    limit: int
+
+
+class ExceededLimits(ResponseModel):
+    items: list[ExceededLimitAnswer]
+    total: int
+
+
 class Expiries(ResponseModel):
     items: list[ExpiryAnswer]
     total: int
@@ -117,6 +130,9 @@ class AttentionAnswer(ResponseModel):
     failed_operations: Failures = Field(
         description="Those of the last day, and older ones whose instance is still in error or being deleted. "
         "One is left out once it is retried or requested again, or its instance is deleted."
+    )
+    exceeded_limits: ExceededLimits = Field(
+        description="Use above a quota or a claim; for the admin, as the reconciler has last found it"
     )
     broken_rules: int | None = Field(description="As the reconciler has last counted them; null: unknown")
     overdue_snapshots: LateInstances

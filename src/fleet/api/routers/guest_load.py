@@ -2,6 +2,7 @@
 
 from functools import partial
 from typing import Annotated, Final
+from uuid import UUID
 
 from anyio.to_thread import run_sync
 from fastapi import Query, Request
@@ -16,6 +17,7 @@ from fleet.api.routers.instances import sees_nodes, visible_instance
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, json_response
 from fleet.ledger.nodes import loads, node_registry
+from fleet.ledger.records.instance_search import UUID_FILTERS_MAX
 from fleet.model.errors import Forbidden
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
@@ -28,7 +30,7 @@ TOP_MAX: Final = 200
 class GuestFigures(ResponseModel):
     cpu_use: float | None = Field(description="in threads; like each figure, null if the host cannot give it")
     cpu_wait: float | None = Field(description="in threads: the time that all its vCPUs wait for the host")
-    memory_mb: int | None = Field(description="resident on the host")
+    memory_mb: int | None = Field(description="resident on the host; with QEMU's own, it can exceed the size")
     disk_read_bytes_per_second: int | None
     disk_write_bytes_per_second: int | None
     network_in_bytes_per_second: int | None
@@ -82,8 +84,12 @@ async def top(
     request: Request,
     ctx: ContextDep,
     caller: CallerDep,
+    *,
     node: Name | None = None,
     limit: Annotated[int, Query(ge=1, le=TOP_MAX, description="the length of each list")] = 10,
+    uuid: Annotated[
+        list[UUID] | None, Query(max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")
+    ] = None,
 ) -> Response:
     """Show the busiest and the most starved guests, and those at a rate limit. A tenant sees its own."""
 
@@ -95,7 +101,9 @@ async def top(
         if node is not None and caller.is_admin and node_registry.get(db, node) is None:
             raise nodes.no_such(db, node)
         max_age_seconds = ctx.configuration().node_metrics_max_age_seconds
-        found = guest_load.top(loads.of_guests(db, max_age_seconds, node=node, namespace=caller.scope), limit)
+        uuids = {str(one) for one in uuid or ()}
+        guests = loads.of_guests(db, max_age_seconds, node=node, namespace=caller.scope, uuids=uuids)
+        found = guest_load.top(guests, limit)
 
         def shown(guest: loads.LoadedGuest) -> TopGuestAnswer:
             figures = guest.load._asdict() | {"limits_reached": guest.load.limits_reached}

@@ -267,7 +267,7 @@ def audit(
     config: Config = None,
 ) -> None:
     """List the last 100 administrative actions with their old and new values, newest first."""
-    from fleet.ledger.records import events, instances
+    from fleet.ledger.records import audit_names, events
 
     kind, _, key = target.partition(":")
     if kind and kind not in OBJECT_TYPES:
@@ -281,12 +281,14 @@ def audit(
     cursor = None
     found: list[events.EventView] = []
     with _database(config) as database:
+        named = []
         if kind == "instance" and by_name:
-            matches = instances.listing(database, None, 2, name=key)
-            if len(matches) != 1:
-                raise Misused(f"--object: {key!r} is not a uuid or the name of exactly one existing instance")
-            key = matches[0].uuid
-        wanted = events.EventFilter(object_type=kind, object_id=key, by=by, has_by=not everything, **query)
+            named = audit_names.instances_named(database, key)
+            if not named:
+                raise Misused(f"--object: {key!r} is not a uuid or the name of an instance")
+        wanted = events.EventFilter(
+            object_type=kind, object_id=key, named_instances=named, by=by, has_by=not everything, **query
+        )
         while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.
             page = events.search(database, wanted, limit=min(limit + 1 - len(found), PAGE_ITEMS), cursor=cursor)
             found += page.events
@@ -294,14 +296,17 @@ def audit(
                 break
         if key and not found and kind in {"node", "namespace"}:
             _note_misspelling(database, kind, key)
+        names = audit_names.by_uuid(database, {event.object_id for event in found if event.object_type == "instance"})
     rows = [asdict(event) for event in found[:limit]]
     for row in rows:
         row.update(id=row.pop("event_id"), at=iso(row.pop("at_us")), by=row["payload"].get("by"))
+        row["instance_name"] = names.get(row["object_id"])
     if cli.output.is_json:
         cli.output.json({"items": rows, "more": len(found) > limit})
         return
     for row in rows:
-        row.update(object=f"{row['object_type']} {row['object_id']}", change="; ".join(_changes(row["payload"])))
+        subject = (row["object_type"], row["instance_name"], row["object_id"])
+        row.update(object=" ".join(filter(None, subject)), change="; ".join(_changes(row["payload"])))
     columns = ("at", "by", "object_type", "object_id", "level", "message", "change")
     cli.output.listing(rows, AUDIT_COLUMNS if cli.output.is_human else columns, title="events")
     if len(found) > limit:

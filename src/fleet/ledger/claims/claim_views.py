@@ -27,6 +27,7 @@ LIST = Sql(f"""
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
 """)
 COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IN :namespaces AND k.expires_at > {{now}}")
+ALL_COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IS NOT NULL AND k.expires_at > {{now}} ORDER BY k.namespace")
 RESOURCE_LIMITS = Sql("""
     SELECT namespace, uuid, limit_resources FROM namespace_claims
     WHERE active_namespace IS NOT NULL AND expires_at > {now} ORDER BY active_namespace
@@ -87,6 +88,10 @@ def active(db: Source, namespace: str) -> str | None:
 def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
     """Return the claims that would pay for the next instance of these namespaces."""
     return {row["namespace"]: view_of(db, row) for row in COVERING.all(db, namespaces=namespaces)}
+
+
+def all_covering(db: Database) -> list[ClaimView]:
+    return [view_of(db, row) for row in ALL_COVERING.all(db)]
 
 
 def without_limit_on(db: Database, resource: str) -> dict[str, str]:

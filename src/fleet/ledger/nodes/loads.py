@@ -42,6 +42,9 @@ PRESSED = Sql(f"""
 ALL_IDS = Sql("SELECT node_id FROM node_metrics")
 NAMED_ID = Sql("SELECT id FROM nodes WHERE name = :node")
 NAMESPACE_IDS = Sql("SELECT DISTINCT node_id FROM instances WHERE namespace = :namespace AND state = 'running'")
+HOST_IDS = Sql("""
+    SELECT DISTINCT node_id FROM instances FORCE INDEX (PRIMARY) WHERE uuid IN :uuids AND state = 'running'
+""")
 BLOBS = Sql(f"SELECT n.id, n.name, m.guest_loads FROM {_TABLES} WHERE n.id IN :nodes AND {_FRESH}")
 RUNNING = Sql("""
     SELECT JSON_ARRAY(node_id, uuid, name, namespace, cpus) FROM instances
@@ -133,11 +136,18 @@ def of_nodes(db: Database, max_age_seconds: int, names: Collection[str] | None =
 
 
 def of_guests(
-    db: Database, max_age_seconds: int, *, node: str | None = None, namespace: str | None = None
+    db: Database,
+    max_age_seconds: int,
+    *,
+    node: str | None = None,
+    namespace: str | None = None,
+    uuids: Collection[str] = (),
 ) -> Iterator[LoadedGuest]:
     """Yield the running guests with fresh figures. Only the node that the ledger has a guest on can speak for it."""
     if node is not None:
         node_ids = NAMED_ID.scalars(db, node=node)
+    elif uuids:
+        node_ids = HOST_IDS.scalars(db, uuids=uuids)
     elif namespace is not None:
         node_ids = NAMESPACE_IDS.scalars(db, namespace=namespace)
     else:
@@ -149,6 +159,6 @@ def of_guests(
         names = {row["id"]: row["name"] for row in rows}
         reports = {row["id"]: json.loads(zlib.decompress(row["guest_loads"])) for row in rows}
         for node_id, uuid, name, owner, cpus in map(json.loads, RUNNING.scalars(db, nodes=names, namespace=namespace)):
-            if uuid in reports[node_id]:
+            if uuid in reports[node_id] and (not uuids or uuid in uuids):
                 load = guest_load_of(reports[node_id][uuid])
                 yield LoadedGuest(uuid=uuid, name=name, namespace=owner, node=names[node_id], cpus=cpus, load=load)

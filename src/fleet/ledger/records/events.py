@@ -1,6 +1,6 @@
 """Audit events. Each object has a timeline, and each event is also logged once its transaction has committed."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +17,7 @@ LIST_MAX = 1000
 SCANNED_MAX = 10_000  # rows that a search examines for one page
 ACTORS_MAX = 50  # a search for more actors than this does not use their index
 BY_CHARACTERS = 255
+OBJECT_TYPES = ("instance", "node", "namespace", "claim", "cluster")
 ORDER_SLACK_US = 60_000_000  # the orders of ids and of times differ by less: clocks get set, statements overtake
 _LOG_FIELDS = {"event", "level", "logger", "timestamp", "exc_info", "stack_info", "stack", "exception"}
 _RESERVED = {*_LOG_FIELDS, "object_type", "object_id"}
@@ -50,7 +51,7 @@ SCAN_END = {newest: Sql(f"SELECT id {_SCOPE} {order} LIMIT 1 OFFSET :scanned") f
 class Event(NamedTuple):
     """An event to record. The fields are the arguments of `record`."""
 
-    object_type: str  # instance, node, namespace, claim or cluster
+    object_type: str  # one of `OBJECT_TYPES`
     object_id: str
     message: str
     payload: Mapping[str, Any]
@@ -94,6 +95,7 @@ class EventFilter:
 
     object_type: str = ""
     object_id: str = ""
+    named_instances: Sequence[str] = ()  # the uuids of those whose name is `object_id`; they match too
     message: str = ""  # a prefix if it ends in `*`
     level: str = ""
     by: str = ""  # a prefix if it ends in `*`; `ci/` means every key of the namespace `ci`
@@ -194,9 +196,13 @@ def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple
         conditions.update(message=None, message_prefix=wanted.message[:-1] or None)
     if wanted.by.endswith(("*", "/")) or (wanted.has_by and not wanted.by):
         conditions.update(by=None, by_prefix=wanted.by.removesuffix("*"))
-    if wanted.object_type and wanted.object_id:
-        timeline = {"scope_type": wanted.object_type, "scope_id": wanted.object_id, "actor": None}
-        return [timeline], {**conditions, "object_type": None, "object_id": None}
+    if wanted.object_id:
+        types = [wanted.object_type] if wanted.object_type else OBJECT_TYPES
+        objects = {(object_type, wanted.object_id) for object_type in types}
+        if "instance" in types:
+            objects.update(("instance", uuid) for uuid in wanted.named_instances)
+        timelines = [{"scope_type": kind, "scope_id": object_id, "actor": None} for kind, object_id in sorted(objects)]
+        return timelines, {**conditions, "object_type": None, "object_id": None}
     if wanted.by or wanted.has_by:
         prefix = conditions["by_prefix"]
         actors = [wanted.by[:BY_CHARACTERS] if prefix is None else prefix]

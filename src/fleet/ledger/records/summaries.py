@@ -21,6 +21,7 @@ class Subject(StrEnum):
     CUSTOM_RESOURCES = "custom_resources"  # compat(0.2.0): it cannot read NODES with a further field
     NODE_TROUBLES = "node_troubles"
     GUEST_TROUBLES = "guest_troubles"
+    EXCEEDED_LIMITS = "exceeded_limits"
     NAMESPACE_USE = "namespace_use"
     BACKUP = "backup"  # the last one that succeeded; `fleet ctl backup` stores it
     CERTIFICATES = "certificates"  # `fleet ctl record-certificates` stores their expiries

@@ -14,6 +14,7 @@ from fleet.ledger.records.decisions import DecisionRow, DecisionSummary
 from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.formats import record as codec
@@ -121,6 +122,10 @@ def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
         view = ViewReader(ctx.database).load(row)
     except NotFound:
         return stored.as_dict(None)
+    for note in row.walk:
+        if note.get("outcome") == WalkOutcome.SIMULATED:  # the summary and a dry run leave these nodes out too
+            real = stored.ranked[~view.frame.nodes.simulated[stored.ranked]]
+            stored = replace(stored, ranked=real, ranked_count=stored.ranked_count - note["nodes"])
     form = stored.as_dict(view.frame.nodes.names)
     if row.outcome != "refused" or isinstance(decision := try_replay(ctx.database, row, view), str):
         return form

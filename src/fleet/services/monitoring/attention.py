@@ -14,7 +14,15 @@ from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
 from fleet.ledger.records.snapshot_schedules import LateInstance
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import expiring, guest_troubles, maintenance_troubles, node_troubles, rule_check
+from fleet.services.monitoring import (
+    exceeded_limits,
+    expiring,
+    guest_troubles,
+    maintenance_troubles,
+    node_troubles,
+    rule_check,
+)
+from fleet.services.monitoring.exceeded_limits import ExceededLimit
 from fleet.services.monitoring.expiring import Expiry
 from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
 from fleet.services.monitoring.node_troubles import SHOWN_MAX, NodeTroubles
@@ -46,6 +54,7 @@ class Attention:
     halted_guests: Excerpt[HaltedGuest]
     maintenance: MaintenanceTrouble | None
     failed_operations: Excerpt[Failure]
+    exceeded_limits: Excerpt[ExceededLimit]
     broken_rules: int | None
     overdue_snapshots: Excerpt[LateInstance]
     seconds_without_backup: float | None
@@ -85,6 +94,7 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         halted_guests=guests.seen_by(namespace) if guests else Excerpt(),
         maintenance=maintenance_troubles.find(db) if is_admin else None,
         failed_operations=Excerpt(_described(db, failures.uuids), failures.total),
+        exceeded_limits=exceeded_limits.read(db, namespace),
         broken_rules=broken_rules,
         overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),
         seconds_without_backup=_overdue_backup_seconds(db) if is_admin else None,

@@ -24,7 +24,15 @@ from fleet.model.recovery_pace import FAST, NORMAL
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
-from fleet.services.monitoring import expiring, guest_troubles, node_troubles, overview, rule_check, verification
+from fleet.services.monitoring import (
+    exceeded_limits,
+    expiring,
+    guest_troubles,
+    node_troubles,
+    overview,
+    rule_check,
+    verification,
+)
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
@@ -34,6 +42,7 @@ RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
 RETENTION_BACKLOG_SECONDS: Final = 1.0
 EVENT_COUNTS_SECONDS: Final = 60.0
+LIMITS_SECONDS_MIN: Final = 30.0
 RULES_SECONDS_MIN: Final = 30.0
 SCAN_TIME_SHARE: Final = 0.01  # a slow scan of all instances is repeated so rarely that it takes this share of the time
 WATCHES_SECONDS: Final = 60.0
@@ -121,6 +130,7 @@ class Reconciler:
         self._addresses = PeriodicTask(self.tidy_addresses, ADDRESSES_SECONDS)
         self._event_counts = PeriodicTask(self.count_events, EVENT_COUNTS_SECONDS)
         self._rules = PeriodicTask(self.count_broken_rules, RULES_SECONDS_MIN)
+        self._limits = PeriodicTask(self.find_exceeded_limits, LIMITS_SECONDS_MIN)
         self._halted = PeriodicTask(self.find_halted_guests, guest_troubles.RENEW_SECONDS_MIN)
         self._renewal = PeriodicTask(self.leadership.acquire, seconds=5, pause_seconds_max=URGENT_PAUSE_SECONDS_MAX)
         self._missing = PeriodicTask(self.mark_missing, NORMAL.check_seconds, URGENT_PAUSE_SECONDS_MAX)
@@ -136,6 +146,7 @@ class Reconciler:
             PeriodicTask(self.sum_namespaces, namespace_use.RENEW_SECONDS),
             PeriodicTask(self.verify_if_due, seconds=2),
             self._rules,
+            self._limits,
             self._halted,
             self._event_counts,
             self._retention,
@@ -211,6 +222,12 @@ class Reconciler:
         began = self.monotonic()
         rule_check.store_count(self.database, self.leadership.lease, self.config())
         self._rules.seconds = max(RULES_SECONDS_MIN, (self.monotonic() - began) / SCAN_TIME_SHARE)
+
+    def find_exceeded_limits(self) -> None:
+        assert self.leadership.lease
+        began = self.monotonic()
+        exceeded_limits.store(self.database, self.leadership.lease)
+        self._limits.seconds = max(LIMITS_SECONDS_MIN, (self.monotonic() - began) / SCAN_TIME_SHARE)
 
     def find_halted_guests(self) -> None:
         assert self.leadership.lease

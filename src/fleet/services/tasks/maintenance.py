@@ -333,12 +333,13 @@ def _why_left_out(ctx: Context, task: Task, unmovable: Sequence[Unmovable]) -> s
     active = [guest for guest in unmovable if not guest.is_off]
     if not active:
         return None
-    for instance in instances.listing(ctx.database, None, len(active), uuids=[guest.uuid for guest in active]):
+    guests = instances.listing(ctx.database, None, len(active), uuids=[guest.uuid for guest in active])
+    for instance in guests:
         if instance.external:
             return f"instance {instance.name} is external, so fleet can neither move nor stop it"
-    if task.details["stop_unmovable"]:
+    if task.details["stop_unmovable"] or not guests:  # they may have been deleted meanwhile
         return None
-    return maintenance_wave.needs_consent([guest.name for guest in active])
+    return maintenance_wave.needs_consent(guests, ignores_pins=task.details["ignore_pins"])
 
 
 def _forecast(ctx: Context, planner: Planner, task: Task, members: Sequence[Member]) -> Maintenance:

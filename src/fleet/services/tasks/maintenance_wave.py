@@ -9,11 +9,13 @@ from contextlib import suppress
 from fleet.ledger.nodes import drains, maintenance_nodes, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, maintenance_guests, operations, tasks
+from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, WAIVED, MaintenanceState, Member
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import MoveState, Task, TaskState
+from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations import end_rescue
 from fleet.services.operations.cancel import cancel
@@ -63,8 +65,22 @@ def explain(ctx: Context, member: Member, why: str) -> None:
         ctx.database.unit(lambda conn: maintenance_nodes.set_why(conn, member, why))
 
 
-def needs_consent(names: Sequence[str]) -> str:
-    return f"{steps.listed(names)} cannot move; --stop-unmovable stops such guests and starts them again"
+def needs_consent(guests: Sequence[InstanceView], *, ignores_pins: bool) -> str:
+    """Name the option that lets their node go. A guest that only its pin holds need not be stopped."""
+    pinned = []
+    others = []
+    for guest in sorted(guests, key=lambda guest: (guest.namespace, guest.name)):
+        name = qualified(guest.namespace, guest.name)
+        if guest.is_on_pin and not ignores_pins:
+            pinned.append(name)
+        else:
+            others.append(name)
+    advice = []
+    if pinned:
+        advice.append(f"a pin holds {steps.listed(pinned)} on it; --ignore-pins moves such guests away and back")
+    if others:
+        advice.append(f"{steps.listed(others)} cannot move; --stop-unmovable stops such guests and starts them again")
+    return "; ".join(advice)
 
 
 def _advance_node(ctx: Context, member: Member, node: NodeView | None, siblings: Siblings) -> None:
@@ -130,7 +146,8 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     names = sorted(instances.names_by_uuid(ctx.database, running.keys()).values())
     options = steps.get(ctx, member.task_id).details
     if not options["stop_unmovable"]:  # they were off when the wave began
-        why = needs_consent(names)
+        guests = instances.listing(ctx.database, None, len(running), uuids=list(running))
+        why = needs_consent(guests, ignores_pins=options["ignore_pins"])
         ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
         return None
     if _postpone_for_siblings(ctx, member, running.keys() - held.keys(), siblings):
