@@ -95,7 +95,7 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.activate("Data disks")
         page.sees("Pools: default, bulk, fast.")
         page.fill("Further disks", "tmp, size=2G, snapshot=no")
-        page.sees("It fits.")
+        page.sees("There is room")
         page.activate("Create")
 
         page.activate("Grow")

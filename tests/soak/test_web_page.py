@@ -48,8 +48,9 @@ def page(plane: LocalControlPlane, tmp_path: Path) -> Iterator[Page]:
 def create(admin: As, name: str, **fields: Any) -> str:
     answer = admin.post("/instances", {**SMALL, "name": name, **fields})
     assert answer.status_code == 201, answer.text
-    wait_until(lambda: admin.get(f"/instances/{name}").json()["state"] == "running", seconds=60, what=name)
-    return str(answer.json()["uuid"])
+    uuid: str = answer.json()["uuid"]
+    wait_until(lambda: admin.get(f"/instances/{uuid}").json()["state"] == "running", seconds=60, what=name)
+    return uuid
 
 
 def act(page: Page, verb: str, preview: str, result: str, **inputs: str) -> None:
@@ -208,7 +209,7 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     page.activate("Download")
     page.sees("first.qcow2 is intact")
     page.press("Escape")
-    snapshot = admin.get("/snapshots/first").json()
+    snapshot = admin.get("/snapshots?namespace=shop").json()["items"][0]
     exported = tmp_path / "downloads" / "first.qcow2"
     wait_until(lambda: exported.exists() and exported.stat().st_size > 0, seconds=60, what="the download")
     assert digest(exported.read_bytes()) == snapshot["sha256"]
@@ -217,7 +218,7 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     page.fill("Name", "copy")
     page.activate("Create")
     wait_for_texts(page, ".title .badge", "running")
-    copy = admin.get("/instances/copy").json()
+    copy = admin.get("/instances?name=copy").json()["items"][0]
     assert (copy["snapshot"], copy["cpus"], copy["disk_gb"]) == (snapshot["uuid"], 2, 3)
 
     (stored,) = plane.state.glob(f"**/{snapshot['uuid']}/disk.qcow2")
@@ -234,7 +235,7 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
 def test_create_with_addresses_and_a_schedule_that_an_update_ends(admin: As, page: Page) -> None:
     page.visit("create")
     page.fill("Name", "db")
-    page.activate("Access and network")
+    page.activate("More network options")
     page.fill("Fixed addresses", "lan,address=192.0.2.50")
     page.sees("needs the length of its prefix")
     page.fill("Fixed addresses", "lan,address=192.0.2.50/24,gateway=192.0.2.1,mac=02:00:00:12:34:56")
@@ -330,7 +331,7 @@ def test_maintenance_is_run_to_its_end(admin: As, page: Page) -> None:
     page.activate("Maintenance")
     page.activate("Start maintenance")
     page.sees("1 of 2 nodes can be emptied")
-    page.sees("web cannot move")
+    page.sees("a pin holds web on it; the option “Move pinned instances too”")
     page.toggle("Move pinned")
     page.sees("2 of 2 nodes can be emptied, in 2 waves")
     page.activate("Start")
@@ -554,13 +555,13 @@ def test_tenant_keeps_input_through_errors_and_an_expired_session(admin: As, pag
     page.fill("Name", "cart")
     page.sees("Your session has expired")
     page.sign_in("shop", admin.post(keys, {"name": "new"}).json()["key"])
-    page.sees("It fits")
+    page.sees("There is room")
     page.activate("Create")
 
     page.activate("Migrate")
     page.sees("another node")
     assert not page.texts("dialog input")
-    assert admin.get("/instances/cart").json()["memory_mb"] == 2048
+    assert admin.get("/instances?name=cart").json()["items"][0]["memory_mb"] == 2048
     page.visit("nodes")
     page.sees("Not found")
 

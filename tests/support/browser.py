@@ -125,6 +125,11 @@ class Page:
         self.send("Input.dispatchKeyEvent", type="keyDown", commands=["selectAll", "delete"])
         self.send("Input.insertText", text=text)
 
+    def choose(self, label: str, option: str) -> None:
+        self.tab_to(label, "select")
+        for character in option:
+            self.send("Input.dispatchKeyEvent", type="char", text=character)
+
     def choose_file(self, label: str, file: Path) -> None:
         self.tab_to(label, "[type=file]")
         focused = self.send("Runtime.evaluate", expression="document.activeElement")["result"]

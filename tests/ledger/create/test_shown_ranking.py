@@ -9,7 +9,7 @@ from tests.support.rescue_setup import rescue_image
 
 def test_simulated_nodes_that_would_not_boot_the_image_are_left_out(db):
     for name in ("real", "sim-1", "sim-2"):
-        node(db, context(db), name)
+        node(db, context(db), name, blobs_free_gb=1000)
     fleet_setup.execute(db, "UPDATE nodes SET backend = 'simulated' WHERE name <> 'real'")
     node_registry.report_worker(db, "real", {"version": "libvirt 9.0", "networks": ["lan"]})
     rescue_image(db, "tools", arch="amd64")

@@ -39,7 +39,7 @@ def request_files() -> set[str]:
 
 
 def web_console() -> set[str]:
-    """tests/e2e/test_web_console.py reads the same form in a browser."""
+    """tests/e2e/web/test_create.py reads the same form in a browser."""
     text = WEB_FORM.read_text()
     for path in re.findall(r'import \{[^}]*Fields?\b[^}]*\} from "(.+)"', text):
         text += (WEB_FORM.parent / path).read_text()

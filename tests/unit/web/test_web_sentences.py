@@ -1,4 +1,4 @@
-"""The web console's tables of sentences. tests/e2e/test_web_console.py runs them."""
+"""The web console's tables of sentences. tests/e2e/web/test_sentences.py runs them."""
 
 import re
 from collections import Counter

@@ -1,7 +1,7 @@
 // One action on several instances. Each gets its own request, so a refusal concerns only its row.
 
 import { Problem, get, may, post, request, session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, heading, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { FLAG } from "../lib/types.js";
@@ -78,8 +78,8 @@ function results(rows) {
       Instance: (row) => nameCell(row.instance),
       Result: ({ state, error, warnings = [] }) => [
         state === "no answer" ? badge(state, "warn") : workBadge(state),
-        state !== "done" && error && el("small.bad", sentence(error)),
-        warnings.map((text) => el("small.warn", sentence(text))),
+        state !== "done" && error && el("small.bad", withCode(sentence(error))),
+        warnings.map((text) => el("small.warn", withCode(sentence(text)))),
       ],
     }),
     isBusy && el("small", "It continues if you close this dialog."),

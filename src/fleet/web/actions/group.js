@@ -5,6 +5,7 @@ import { el } from "../lib/dom.js";
 import { INTEGER } from "../lib/types.js";
 import { goWithWarnings } from "../ui/dialog.js";
 import { facts, notice, warningsOf } from "../ui/widgets.js";
+import { hasNothingToBoot, imageReminder } from "./placement.js";
 
 const MEMBERS_SHOWN = 10;
 
@@ -28,6 +29,7 @@ async function sendGroup(send, { count, apart, ...instance }, more) {
 
 export async function previewGroup(body) {
   const answer = await sendGroup(post, body, { dry_run: true });
+  if (hasNothingToBoot(body)) return imageReminder();
   const count = answer.instances.length;
   const placed = answer.instances.filter(({ node }) => node); // The cluster may hide its nodes.
   const verdict = el("p", el("b", count === 1 ? "It fits." : `All ${count} fit.`));

@@ -1,7 +1,7 @@
 // What an operator can do with nodes: cordon, drain, fence, evacuate and rebalance.
 
 import { may, post } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, duration, heading, sentence } from "../lib/format.js";
 import { go } from "../lib/route.js";
 import { FLAG, INTEGER, NAMES, NUMBER, PAIRS, TIME } from "../lib/types.js";
@@ -35,7 +35,7 @@ function planPreview(plan) {
   const notes = [
     ready > 0 && seconds > 0 && ` That takes about ${duration(seconds)}.`,
     Object.entries(figures).map(([label, change]) => change && ` ${label}: ${change}.`),
-    reason && el("p", sentence(reason)),
+    reason && el("p", withCode(sentence(reason))),
     Object.entries(plan.left_out ?? {}).map(([why, count]) =>
       el("p", `${count} must stay: ${why === "resting" ? "moved by a recent rebalance" : why.replaceAll("_", " ")}.`),
     ),

@@ -1,7 +1,7 @@
 // The preview of a placement, and the remedies of a refusal as buttons.
 
 import { get, may, post, request } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
 import { decisionSentence, inPlainWords } from "../sentences/decisions.js";
 import { rankingFacts } from "../ui/decision.js";
@@ -42,7 +42,7 @@ function remedy({ text, change, by }, form) {
   const { edits = [], calls = [] } = Object.groupBy(changes, ({ action }) => (action ? "calls" : "edits"));
   const canCall = ({ action, to }) => may(FLEET_CHANGES[action]?.[0]) && to !== null;
   if (!edits.every(({ field }) => form.field(field)) || !calls.every(canCall)) {
-    return el("p.soft", text, by === "operator" && !may("GET /nodes") && " This needs an operator.");
+    return el("p.soft", withCode(text), by === "operator" && !may("GET /nodes") && " This needs an operator.");
   }
   if (!calls.length) return button(text, () => form.edit(edits), "remedy");
   async function run() {
@@ -50,7 +50,7 @@ function remedy({ text, change, by }, form) {
     form.edit(edits);
   }
   const dialog = { title: "Change the fleet", intro: "This affects all namespaces.", confirm: "Apply", run };
-  return button(text, () => openAction({ ...dialog, preview: () => el("p", text) }), "remedy");
+  return button(text, () => openAction({ ...dialog, preview: () => el("p", withCode(text)) }), "remedy");
 }
 
 export function remedies({ remedies: found, make_room: room }, form) {
@@ -63,10 +63,21 @@ export function remedies({ remedies: found, make_room: room }, form) {
   return offers.length > 0 && [el("h3", "What would help"), offers];
 }
 
+/** A request without an image is valid, but its preview must not look ready. */
+export const hasNothingToBoot = ({ instance, image, snapshot, external }) =>
+  !(instance || image || snapshot || external);
+export const imageReminder = () =>
+  notice(
+    "warn",
+    el("p", el("b", "Choose an image.")),
+    "There is room, but a guest without an image or a snapshot has nothing to boot.",
+  );
+
 export async function previewPlacement(body, form) {
   const decision = await post("/placements/explain", body);
   const unpaid = decision.charged_to?.refuses;
   const fits = decision.outcome !== "refused" && !unpaid;
+  if (fits && hasNothingToBoot(body)) return imageReminder();
   const verdict = el("p", el("b", fits ? "It fits." : "It does not fit."));
   const objection = unpaid && ` But ${sentence(inPlainWords(unpaid.detail))}`;
   return [

@@ -1,11 +1,11 @@
 // Changing and resetting a cluster-wide setting.
 
 import { may, request } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { LONG_TEXT } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
-import { button, warningsOf, withCode } from "../ui/widgets.js";
+import { button, warningsOf } from "../ui/widgets.js";
 
 export const meaningOf = ({ meaning }) =>
   withCode(sentence(meaning.replace(/^[a-z](?![A-Z])/, (c) => c.toUpperCase())));

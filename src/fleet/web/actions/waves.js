@@ -37,9 +37,9 @@ function planPreview({ nodes, expected_moves: moves, stop_unmovable: stopsGuests
   return [
     notice(others.length ? "warn" : "good", el("b", verdict), effort, " Each wave is planned again when it begins."),
     stopped.length > 0 && notice("warn", `${counted(stopped.length, "guest")} will be stopped, and started again.`),
-    folded("Waves", waves, waveList),
     folded("Nodes that cannot go", others, (members) => memberTable(members)),
     folded("Guests that cannot move", guests, guestTable),
+    folded("Waves", waves, waveList),
   ];
 }
 

@@ -51,3 +51,18 @@ export function withFixedNetworks(body) {
 
 /** An IPv6 range can have more addresses than a number holds exactly. */
 export const addressCount = (count) => (count > 1e9 ? "over a billion" : amount(count));
+
+/** compat(0.3.0): its API has no `interfaces`. */
+const givenAddresses = ({ fixed_addresses: fixed, interfaces = Object.values(fixed) }) =>
+  interfaces.flatMap(({ addresses }) => addresses.map((address) => address.split("/")[0]));
+
+/** Those that fleet gave the instance come first. */
+export const addressesOf = (instance) => [...new Set([...givenAddresses(instance), ...instance.addresses])];
+
+/** The `address` for SSH, with a `port` if the node forwards one. The order is that of `fleet instance ssh`. */
+export function sshEndpoint(instance) {
+  const [, host, port] = instance.ports[22]?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+  if (port && !givenAddresses(instance).length) return { address: host, port };
+  const [address] = addressesOf(instance);
+  return address && { address };
+}

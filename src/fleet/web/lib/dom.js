@@ -26,6 +26,12 @@ export function el(selector, ...children) {
   return element;
 }
 
+/** The service marks commands and values in its texts with backticks. Content other than text stays as it is. */
+export function withCode(...content) {
+  const marked = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
+  return content.flat(Infinity).map((child) => (typeof child === "string" ? marked(child) : child));
+}
+
 export const isSelected = (node) => !getSelection().isCollapsed && getSelection().containsNode(node, true);
 const keyOf = (node) => `${node.nodeName} ${node.key ?? node.classList?.[0]}`;
 

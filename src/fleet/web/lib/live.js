@@ -1,7 +1,7 @@
 // Parts of the page that poll the API for as long as they are in the document.
 
 import { Problem, session } from "./api.js";
-import { el, patch } from "./dom.js";
+import { el, patch, withCode } from "./dom.js";
 import { sentence } from "./format.js";
 
 const PAUSE_MS_MAX = 30_000;
@@ -27,7 +27,7 @@ class LiveRegion extends HTMLElement {
     this.outage = failed && result.isOutage ? sentence(result.message) : "";
     this.classList.toggle("stale", Boolean(this.outage));
     if (!this.outage) {
-      patch(this, failed ? el("p.empty", { role: "status" }, sentence(result.message)) : result);
+      patch(this, failed ? el("p.empty", { role: "status" }, withCode(sentence(result.message))) : result);
       this.removeAttribute("aria-busy");
     }
     this.dispatchEvent(new Event("polled", { bubbles: true }));

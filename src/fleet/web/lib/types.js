@@ -31,6 +31,7 @@ function json(text) {
 }
 
 export const TEXT = { parse: String, show: String };
+export const CHOICE = { ...TEXT, select: true };
 export const LONG_TEXT = { ...TEXT, wide: true };
 export const DIGEST = { ...LONG_TEXT, parse: (text) => text.toLowerCase() };
 export const FILE = { input: "file", wide: true };

@@ -65,7 +65,7 @@ function placed(payload) {
 
 function ranking(payload) {
   if (payload.rank) return `The node was choice ${payload.rank} of ${payload.candidates_total}`;
-  return `${nodes(payload)} remained, to be tried in order`;
+  return `${nodes(payload)} remained in the ranking`;
 }
 
 const leftForLast = (why) => (payload) => `${nodes(payload)} ${why} would be tried last`;

@@ -1,11 +1,11 @@
 // What needs attention, each case with its next step.
 
 import { get, session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
-import { counted, sentence } from "../lib/format.js";
+import { el, withCode } from "../lib/dom.js";
+import { RESOURCES, amount, counted, resourceStyle, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { pauseText } from "./state.js";
-import { badge, copyable, instanceLink, link, nodeLink, notice, section, when } from "./widgets.js";
+import { badge, copyable, instanceLink, link, namespaceLink, nodeLink, notice, section, when } from "./widgets.js";
 
 const POLL_SECONDS = 10;
 const DAY_SECONDS = 86_400;
@@ -22,7 +22,12 @@ const listed = (words) => new Intl.ListFormat("en-GB").format(words);
 const owned = (uuid, name, namespace) => [instanceLink(uuid, name), session.admin && ` in ${namespace}`];
 
 const row = ({ key, label, tone, what, next }) =>
-  el("li", { key }, el("div", badge(label, tone)), el("div", el("p", what), next && el("p.soft", "Next: ", next)));
+  el(
+    "li",
+    { key },
+    el("div", badge(label, tone)),
+    el("div", el("p", withCode(what)), next && el("p.soft", "Next: ", withCode(next))),
+  );
 
 /** The rows of the cases that the API has named, and one for the others. */
 function rows({ items, total } = NO_CASES, { label, tone, describe, rest }) {
@@ -130,6 +135,22 @@ const lateInstance = ({ uuid, name, namespace, due_at: dueAt }) => ({
   ],
 });
 
+function exceededLimit({ namespace, kind, resource, used, limit }) {
+  const { label, unit = resource } = resourceStyle(resource);
+  const name = { ...RESOURCES, instances: "Instances" }[resource] ?? label;
+  const instances = link("delete or shrink instances", "instances", { namespace: session.admin && namespace });
+  return {
+    key: `${namespace} ${kind} ${resource}`,
+    what: [
+      namespaceLink(namespace),
+      ` is above its ${kind}. ${name}: ${amount(used, unit)} of ${amount(limit, unit)}.`,
+    ],
+    next: session.admin
+      ? [link(`raise the ${kind}`, `namespaces/${namespace}`), ", or ask the tenant to ", instances, "."]
+      : [instances, `, or ask the admin to raise the ${kind}.`],
+  };
+}
+
 const brokenRules = (count) =>
   row({
     key: "rules",
@@ -159,7 +180,7 @@ function expiry({ kind, host, expires_at: expiresAt, command }) {
     certificate: [`A certificate of ${host}`, "If it is your own, replace it."],
     api_certificate: [`The API's certificate on ${host}`, "If it is your own, replace it and restart sf-api."],
     authority: ["A certificate authority", ""],
-    node_token: [`The token of node ${host}`, "The key in ADMIN_KEY_FILE must have no expiry."],
+    node_token: [`The token of node ${host}`, "The admin key of the control hosts must have no expiry."],
   }[kind];
   return {
     key: `${kind} ${host}`,
@@ -172,6 +193,9 @@ function cases(found) {
   const nodes = (text, search) => link(text, "nodes", { search });
   const brokenOnes = [nodes("Show the missing nodes", "missing"), " or ", nodes("those in error", "error")];
   const failures = () => link("Show all failed operations", "operations", { state: "failed" });
+  const limits = session.admin
+    ? [link("Show the quotas", "quotas"), " or ", link("the claims", "claims")]
+    : link("Show all limits", "namespaces");
   const kinds = {
     broken_nodes: { label: "node", tone: "bad", describe: brokenNode, rest: brokenOnes },
     instances_on_missing_nodes: {
@@ -188,6 +212,7 @@ function cases(found) {
       describe: failure,
       rest: failures(),
     },
+    exceeded_limits: { label: "limit", tone: "warn", describe: exceededLimit, rest: limits },
     overdue_snapshots: { label: "snapshot", tone: "warn", describe: lateInstance, rest: failures() },
     expiring: { label: "expiry", tone: "warn", describe: expiry, rest: "They appear once these are renewed." },
   };

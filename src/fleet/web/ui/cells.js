@@ -2,7 +2,7 @@
 
 import { el } from "../lib/dom.js";
 import { amount, counted, cpuList } from "../lib/format.js";
-import { badge, instanceLink, usage } from "./widgets.js";
+import { badge, instanceLink, unusedFold, usage } from "./widgets.js";
 
 const GOLDEN_ANGLE = 137.5; // It keeps any number of hues apart.
 const FIRST_HUE = 185;
@@ -85,5 +85,7 @@ export function cellMap({ cells, locked_memory: locked }) {
   const colourOf = palette();
   const cards = cells.map((cell) => cellCard(cell, colourOf));
   const lockedBar = locked && memoryBar("Locked memory, outside huge pages", locked, colourOf);
-  return el("div.columns.cells", cards, locked && el("article.card.stack", el("h3", "Whole node"), lockedBar));
+  const map = el("div.columns.cells", cards, locked && el("article.card.stack", el("h3", "Whole node"), lockedBar));
+  const parts = cells.flatMap((cell) => [...cell.cores, cell.memory, ...cell.huge_pages, ...cell.device_groups]);
+  return [...parts, locked].some((part) => part?.used > 0) ? map : unusedFold("No guest uses this hardware", map);
 }

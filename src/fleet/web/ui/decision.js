@@ -1,12 +1,12 @@
 // A placement decision: a stored one, or the answer of `POST /placements/explain`.
 
 import { get, session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { decisionSentence, inPlainWords, reasonWords, refusalWords } from "../sentences/decisions.js";
 import { abridge, words } from "../sentences/phrases.js";
-import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when, withCode } from "./widgets.js";
+import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when } from "./widgets.js";
 
 const PLACEMENTS_SEARCHED = 50;
 const MOVES = ["migrate", "evacuate"];
@@ -35,10 +35,9 @@ function details({ id, request, record, ...decision }) {
   const help = ({ text, by }) =>
     text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
   const storedText = [decision.code, decision.summary].filter(Boolean).map((text) => el("p", el("code", text)));
-  // The stored ranking includes the simulated nodes, even if the request went past them to a real one.
   const passedOver = decision.walk?.find((step) => step.outcome === "simulated");
   return [
-    notice(decision.outcome === "refused" ? "bad" : "good", withCode(sentence(decisionSentence(decision)))),
+    notice(decision.outcome === "refused" ? "bad" : "good", sentence(decisionSentence(decision))),
     facts({
       Request: [`${words(decision.reason)}: ${size(request)}`, constraints.map((text) => el("p.soft", text))],
       Instance: wasCreated(decision)

@@ -1,7 +1,7 @@
 // The dialog of an action: options and preview, then progress.
 
 import { session } from "../lib/api.js";
-import { el, patch } from "../lib/dom.js";
+import { el, patch, withCode } from "../lib/dom.js";
 import { refresh } from "../lib/live.js";
 import { go } from "../lib/route.js";
 import { Form } from "./form.js";
@@ -47,7 +47,7 @@ export function openAction({ title, intro, run, mustShowResult, ...options }) {
       "div.fields",
       form.fields.map((field) => field.element),
     );
-  const body = el("div.stack", intro && el("p.soft", intro), fields, form.output);
+  const body = el("div.stack", intro && el("p.soft", withCode(intro)), fields, form.output);
   form.element.append(body, el("footer.row", interim, close, form.submit));
   dialog.append(form.element);
   show(dialog);

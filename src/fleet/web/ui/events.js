@@ -1,12 +1,12 @@
 // The events of an instance, a node or a namespace as sentences, newest first. Each opens to what is stored.
 
 import { get, may } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { eventSentence, isRoutine } from "../sentences/events.js";
 import { pagedList } from "./list.js";
-import { badge, facts, link, when, withCode } from "./widgets.js";
+import { badge, facts, link, when } from "./widgets.js";
 
 const ROWS = 12;
 const FIRST_READ = 2 * ROWS;
@@ -42,7 +42,7 @@ function story(events, draw, tag, noun) {
 export async function decisionSteps(decision) {
   const { items } = await get(`/decisions/${decision}/events`);
   const row = (step) =>
-    el("li", el("details", el("summary", eventSentence(step), " ", levelBadge(step)), stored(step)));
+    el("li", el("details", el("summary", withCode(eventSentence(step)), " ", levelBadge(step)), stored(step)));
   return story(items, row, "ol.steps", "routine step");
 }
 

@@ -1,7 +1,7 @@
 // Runs of a node's fence agent.
 
 import { get } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { workBadge } from "./operation.js";
@@ -12,7 +12,7 @@ const ACTIONS = { off: "Power off", check: "Test", block: "Block in Ceph" };
 export const fencingTable = (fencings) =>
   table(fencings, (fencing) => fencing.id, {
     Action: ({ action, by }) => [el("b", ACTIONS[action] ?? action), el("small", by ?? "automatic")],
-    State: ({ state, reason }) => [workBadge(state), reason && el("small.bad", reason)],
+    State: ({ state, reason }) => [workBadge(state), reason && el("small.bad", withCode(reason))],
     Power: ({ power }) => power ?? "–",
     Evacuation: fencings.some((fencing) => fencing.task_id) && (({ task_id: id }) => id && link("Show", `tasks/${id}`)),
     Started: (fencing) => when(fencing.created_at),

@@ -1,14 +1,20 @@
 // One labelled input of a form.
 
 import { get } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, patch, withCode } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { TEXT } from "../lib/types.js";
 import { button } from "./widgets.js";
 
 const FILE_BYTES_MAX = 1024 ** 2;
-const SUGGESTIONS_MAX = 200;
+const SUGGESTIONS_MAX = 1000;
 let count = 0;
+
+async function namesOf(source) {
+  if (Array.isArray(source)) return source;
+  const { items } = await get(source, { limit: SUGGESTIONS_MAX }).catch(() => ({ items: [] }));
+  return items.map((item) => item.name);
+}
 
 export class Field {
   /** `name` is the value's path in the request. `suggest` is a list of values, or the API path of named things. */
@@ -17,18 +23,19 @@ export class Field {
     const typing = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
     const attributes = { id, name, placeholder, required, "aria-describedby": `${id}-notes`, ...typing };
     Object.assign(this, { name, type, isFlag: type.input === "checkbox", error: el("small.bad") });
-    this.input = type.rows
-      ? el("textarea", { ...attributes, rows: type.rows })
-      : el("input", { ...attributes, type: type.input, list: suggest && `${id}-list` });
+    if (type.select) this.input = el("select", attributes, new Option(placeholder, ""));
+    else if (type.rows) this.input = el("textarea", { ...attributes, rows: type.rows });
+    else this.input = el("input", { ...attributes, type: type.input, list: suggest && `${id}-list` });
     this.element = el(
       `div.field.${this.isFlag ? "flag" : type.rows || type.wide ? "wide" : ""}`,
       el("div.row", el("label", { for: id }, label), type.file && this.#fileButton(label)),
       this.input,
-      suggest && this.#suggestions(`${id}-list`, suggest),
-      el("div.notes", { id: `${id}-notes` }, this.error, el("small", hint)),
+      suggest && !type.select && this.#suggestions(`${id}-list`, suggest),
+      el("div.notes", { id: `${id}-notes` }, this.error, el("small", withCode(hint))),
     );
     this.input.oninvalid = () => this.reveal();
     this.write(value);
+    if (type.select) this.#fillChoices(suggest);
   }
 
   /** Return the value, or undefined if the input is empty. Throws if it is malformed. */
@@ -40,13 +47,14 @@ export class Field {
   }
 
   write(value) {
+    if (this.type.select && value) this.#offer([value]);
     if (this.isFlag) this.input.checked = value;
     else this.input.value = value === undefined ? "" : this.type.show(value);
     this.input.dispatchEvent(new Event("written"));
   }
 
   setError(message) {
-    this.error.textContent = sentence(message);
+    patch(this.error, withCode(sentence(message)));
     this.input.ariaInvalid = Boolean(message);
     if (message) this.reveal();
   }
@@ -55,13 +63,21 @@ export class Field {
     this.element.closest("details")?.setAttribute("open", "");
   }
 
+  #offer(names) {
+    const present = new Set([...this.input.options].map((option) => option.value));
+    this.input.append(...names.filter((name) => !present.has(name)).map((name) => new Option(name)));
+  }
+
+  async #fillChoices(source) {
+    this.input.ariaBusy = true;
+    this.#offer(await namesOf(source));
+    this.input.ariaBusy = null;
+    if (this.input.length === 1) this.input.options[0].text = "None is available";
+  }
+
   #suggestions(id, source) {
     const list = el("datalist", { id });
-    const fetchNames = async () => (await get(source, { limit: SUGGESTIONS_MAX })).items.map((item) => item.name);
-    const fill = async () => {
-      const names = Array.isArray(source) ? source : await fetchNames().catch(() => []);
-      list.append(...names.map((name) => new Option(name)));
-    };
+    const fill = async () => list.append(...(await namesOf(source)).map((name) => new Option(name)));
     this.input.addEventListener("focus", fill, { once: true });
     return list;
   }

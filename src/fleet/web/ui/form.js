@@ -6,7 +6,7 @@ import { sentence } from "../lib/format.js";
 import { applyChange, setAt, valueAt } from "../lib/paths.js";
 import { inPlainWords } from "../sentences/decisions.js";
 import { Field } from "./field.js";
-import { notice, withCode } from "./widgets.js";
+import { notice } from "./widgets.js";
 
 const TYPING_MS = 400;
 
@@ -14,18 +14,23 @@ export class Form {
   #epoch = 0; // Only the preview of the newest input may draw.
   #timer;
   #submitting = false;
+  #isEdited = false;
 
   /**
    * `preview(body, form)` returns content, `run(body)` submits, and `refused(document, form)` adds to an error.
-   * With `previewFirst`, the form submits only a request whose preview is on the screen.
+   * With `previewFirst`, the form submits only a request whose preview has succeeded.
    * The caller puts `fields`, `output` and `submit` into `element`.
    */
   constructor({ fields = [], confirm, danger, preview, previewFirst, run, refused }) {
-    Object.assign(this, { preview, previewFirst, run, refused });
+    Object.assign(this, { danger, preview, previewFirst, run, refused });
     this.fields = fields.filter(Boolean).map((spec) => new Field(spec));
     this.output = el("div.stack.preview", { "aria-live": "polite" });
     this.submit = el(`button.primary.${danger ? "danger" : ""}`, { type: "submit" }, confirm);
-    this.element = el("form", { oninput: () => this.update(TYPING_MS), onsubmit: (event) => this.#submit(event) });
+    const oninput = () => {
+      this.#isEdited = true;
+      this.update(TYPING_MS);
+    };
+    this.element = el("form", { oninput, onsubmit: (event) => this.#submit(event) });
     this.update();
   }
 
@@ -51,20 +56,40 @@ export class Form {
 
   update(delay = 0) {
     const epoch = this.#begin(this.previewFirst);
-    this.#timer = setTimeout(async () => {
-      try {
-        const content = await this.preview(this.#read(), this);
-        if (epoch === this.#epoch) this.#finish(content);
-      } catch (error) {
-        if (epoch === this.#epoch) this.#finish(this.#explain(error), this.previewFirst);
-      }
-    }, delay);
+    this.#timer = setTimeout(() => this.#showPreview(epoch), delay);
+  }
+
+  /** Return whether the preview has succeeded, and still belongs to the input. */
+  async #showPreview(epoch) {
+    try {
+      const content = await this.preview(this.#read(), this);
+      if (epoch === this.#epoch) this.#finish(content);
+      return epoch === this.#epoch;
+    } catch (error) {
+      if (epoch === this.#epoch) this.#finish(this.#explain(error), this.previewFirst);
+      return false;
+    }
+  }
+
+  /** The user has confirmed ahead of the preview. That stands, unless the preview has news that must be read first. */
+  async #staysConfirmed() {
+    const parts = () => this.output.querySelectorAll(this.danger ? ":scope > *" : ".notice:is(.warn, .bad)");
+    const warnings = () => [...parts()].map((part) => part.textContent);
+    const seen = warnings();
+    const hasSucceeded = await this.#showPreview(this.#begin(true));
+    // Without an edit, this may be a repeat of the Enter that has opened the dialog.
+    if (!hasSucceeded || !this.#isEdited || !this.element.checkVisibility()) return false;
+    if (warnings().every((warning) => seen.includes(warning))) return true;
+    const hint = el("p", el("b", "Read this first, then confirm again."));
+    this.output.prepend(hint);
+    hint.scrollIntoView({ block: "nearest" });
+    return false;
   }
 
   async #submit(event) {
     event.preventDefault();
     if (this.#submitting) return;
-    if (this.submit.ariaDisabled === "true") return this.update();
+    if (this.submit.ariaDisabled === "true" && !(await this.#staysConfirmed())) return;
     this.#submitting = true;
     this.#begin(true);
     try {
@@ -117,6 +142,6 @@ export class Form {
     }
     if (errors.length && errors.every(({ field }) => this.field(field)))
       return notice("bad", "Correct the marked fields.");
-    return [notice("bad", withCode(sentence(inPlainWords(error.message)))), this.refused?.(error.document, this)];
+    return [notice("bad", sentence(inPlainWords(error.message))), this.refused?.(error.document, this)];
   }
 }

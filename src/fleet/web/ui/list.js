@@ -3,6 +3,7 @@
 import { el } from "../lib/dom.js";
 import { live } from "../lib/live.js";
 import { route, setQuery } from "../lib/route.js";
+import { words } from "../sentences/phrases.js";
 import { empty } from "./widgets.js";
 
 const TYPING_MS = 250;
@@ -18,7 +19,7 @@ export function filterBar(...filters) {
           "select",
           { name },
           new Option(unset, ""),
-          choices.map((choice) => new Option(choice)),
+          choices.map((choice) => new Option(words(choice), choice)),
         )
       : el("input", { name, placeholder, type: "search", autocomplete: "off", autocapitalize: "off" });
     control.value = route().query[name] ?? "";

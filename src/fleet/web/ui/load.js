@@ -38,7 +38,13 @@ const guestSubjects = (instance) => [
     sizeLabel: "Size",
     lines: { cpu_use: "In use", cpu_wait: "Waiting" },
   },
-  { title: "Memory", unit: MEMORY, atLeast: instance.memory_mb, sizeLabel: "Size", lines: { memory_mb: "Resident" } },
+  {
+    title: "Memory",
+    unit: MEMORY,
+    atLeast: instance.memory_mb,
+    sizeLabel: "Guest's size",
+    lines: { memory_mb: "Guest plus hypervisor overhead" },
+  },
   {
     title: "Disk",
     unit: RATE,

@@ -1,34 +1,52 @@
-// Checkboxes for the cluster networks, below a field of names. The field also takes node networks, and sets the order.
+// Checkboxes for the networks of a new instance. They edit a field of names, which also takes others.
 
 import { addressCount } from "../lib/addresses.js";
-import { get } from "../lib/api.js";
+import { get, may } from "../lib/api.js";
 import { el, patch } from "../lib/dom.js";
-import { link } from "./widgets.js";
 
 const NETWORKS_SHOWN = 12;
+const NODES_READ = 25;
 
-function choice(field, { name, subnet, addresses_free: free }) {
+function choice(field, { name, details }) {
   function oninput(event) {
     const others = (field.read() ?? []).filter((other) => other !== name);
     field.write(event.target.checked ? [...others, name] : others);
   }
-  const details = [subnet, free !== null && `${addressCount(free)} free`].filter(Boolean).join(" · ");
   return el("label.row", el("input", { type: "checkbox", value: name, oninput }), name, el("small", details));
 }
 
-export function offerNetworks(field) {
-  const choices = el("div.choices", { role: "group", "aria-label": "Cluster networks" });
+/** The cluster networks that the user may join. The admin also gets the other networks of the first nodes. */
+async function offeredNetworks() {
+  const [networks, nodes] = await Promise.all([
+    get("/networks", { limit: NETWORKS_SHOWN + 1 }),
+    may("GET /nodes") ? get("/nodes", { limit: NODES_READ }) : { items: [] },
+  ]);
+  const described = ({ name, subnet, addresses_free: free }) => ({
+    name,
+    details: [subnet, free !== null && `${addressCount(free)} free`].filter(Boolean).join(" · "),
+  });
+  const covered = networks.items.flatMap((network) => [network.name, network.node_network]);
+  const ofNodes = new Set(nodes.items.flatMap((node) => node.worker?.networks ?? []));
+  const others = [...ofNodes].filter((name) => !covered.includes(name));
+  return [...networks.items.map(described), ...others.map((name) => ({ name, details: "node network" }))];
+}
+
+export function networkChoice(field) {
+  const choices = el("div.choices", { "aria-busy": "true" });
   function followField() {
     const names = field.read() ?? [];
     for (const box of choices.querySelectorAll("input")) box.checked = names.includes(box.value);
   }
-  function show({ items, next_cursor: next }) {
-    const offered = items.slice(0, NETWORKS_SHOWN).map((network) => choice(field, network));
-    patch(choices, offered, (next || items.length > NETWORKS_SHOWN) && link("All networks", "networks"));
+  function show(networks) {
+    const boxes = networks.slice(0, NETWORKS_SHOWN).map((network) => choice(field, network));
+    const fallback = `${networks.length ? "If you tick none, the" : "The"} guest joins its node's default network.`;
+    const more = networks.length > NETWORKS_SHOWN && " Type the names of others under “More network options”.";
+    patch(choices, boxes, el("small", fallback, more));
+    choices.ariaBusy = null;
     followField();
   }
-  field.element.append(choices);
   field.input.addEventListener("input", followField);
   field.input.addEventListener("written", followField);
-  get("/networks", { limit: NETWORKS_SHOWN }).then(show, () => {}); // The preview reports an outage.
+  offeredNetworks().then(show, () => show([])); // The preview reports an outage.
+  return el("div.field.wide", { role: "group", "aria-label": "Networks" }, el("p", "Networks"), choices);
 }

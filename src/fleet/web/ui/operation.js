@@ -1,12 +1,24 @@
 // The progress of operations.
 
 import { get, may, post } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { heading, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { TIME } from "../lib/types.js";
 import { openAction } from "./dialog.js";
 import { badge, button, instanceLink, nodeLink, notice, table, when } from "./widgets.js";
+
+// The other steps record how an operation was requested, not how far it has come.
+const STEPS = new Map([
+  ["hypervisor_create", "creating the guest"],
+  ["hypervisor_delete", "deleting the guest"],
+  ["prepare", "preparing the destination"],
+  ["copy", "copying"],
+  ["settle", "finishing on the destination"],
+  ["receive", "receiving the disks"],
+  ["replace", "replacing the disks"],
+  ["change", "changing the disk"],
+]);
 
 /** For work, "running" would look like the state of an instance. */
 export const workBadge = (state) => badge(state === "running" ? "in progress" : state);
@@ -17,14 +29,14 @@ const kindOf = (operation) => operation.requested_kind ?? operation.kind;
 function status(operation) {
   const { state, progress, step, attempts, error, finished_at: finished } = operation;
   const notes = [
-    progress || (state === "pending" ? "waiting for the node" : step),
+    progress || (state === "pending" ? "waiting for the node" : STEPS.get(step?.split(":")[0])),
     attempts > 1 && `attempt ${attempts} of ${operation.attempts_max}`,
     operation.cancel_requested_at && "cancelling",
-    operation.max_pause_seconds && "told to finish",
+    operation.max_pause_seconds && "finishing at full speed",
   ];
   return [
     !finished && el(operation.throttle_percent ? "small.warn" : "small", notes.filter(Boolean).join(" · ")),
-    state !== "done" && error && el("small.bad", error),
+    state !== "done" && error && el("small.bad", withCode(error)),
     operation.power_cut && el("small.warn", "the power was cut"),
   ];
 }

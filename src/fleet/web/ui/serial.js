@@ -22,7 +22,7 @@ const installHint = (uuid) =>
 
 const connectOffer = (connect) =>
   el(
-    "div.row",
+    "div.row.connect",
     button("Connect", connect, "primary"),
     el("p.soft", "Opens a terminal to type in. Anybody else who is connected is disconnected."),
   );
@@ -48,7 +48,7 @@ function logView(uuid, connect) {
       screen.textContent = plainLog() || "No output yet.";
       requestAnimationFrame(() => (screen.scrollTop = screen.scrollHeight));
     }
-    return [screen, hasTerminal ? connectOffer(() => connect(plainLog())) : installHint(uuid)];
+    return [hasTerminal && connectOffer(() => connect(plainLog())), screen, !hasTerminal && installHint(uuid)];
   });
 }
 

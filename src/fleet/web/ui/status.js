@@ -1,10 +1,10 @@
 // Whether the fleet could lose a host now: what `fleet status` shows.
 
 import { get } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, notice, section, withCode } from "./widgets.js";
+import { badge, notice, section } from "./widgets.js";
 
 const POLL_SECONDS = 15;
 const LABELS = {
@@ -29,12 +29,15 @@ const checkCard = ({ subject, ok, summary, problems, notes }) =>
     problems.map(problem),
   );
 
-export const statusReport = ({ can_lose_host: canLose, checks }) => [
-  canLose
-    ? notice("good", "Yes. The fleet would recover from the loss of any one host by itself.")
-    : notice("warn", "No. The loss of a host could need a person."),
-  el("div.status-checks", checks.map(checkCard)),
-];
+/** The checks are folded: a fleet with one control host always fails some, and they would fill its first screen. */
+export function statusReport({ can_lose_host: canLose, checks }) {
+  const verdict = canLose
+    ? "Yes. The fleet would recover from the loss of any one host by itself."
+    : "No. The loss of a host could need a person.";
+  const passed = el("span.soft", ` ${checks.filter(({ ok }) => ok).length} of ${checks.length} checks pass.`);
+  const summary = el(`summary.notice.${canLose ? "good" : "warn"}`, verdict, passed);
+  return el("details", summary, el("div.status-checks", checks.map(checkCard)));
+}
 
 export function statusSection() {
   // An earlier "yes" must not stay on the page, not even dimmed.

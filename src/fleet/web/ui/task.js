@@ -1,10 +1,10 @@
 // Tasks and their moves. A preview has the same shape as a task.
 
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, duration, heading, percent } from "../lib/format.js";
 import { inPlainWords } from "../sentences/decisions.js";
 import { operationStatus, workBadge } from "./operation.js";
-import { badge, instanceLink, link, nodeLink, notice, table, when, withCode } from "./widgets.js";
+import { badge, instanceLink, link, nodeLink, notice, table, when } from "./widgets.js";
 
 export const MOVES_SHOWN = 50;
 const MOVES_FOLLOWED = 8;
@@ -27,7 +27,7 @@ export function balanceChange(task, name) {
 export const brokenChange = ({ broken_before: before, broken_after: after }) => before > 0 && `${before} → ${after}`;
 
 export function taskProgress({ kind, progress: { total, done, ...others } }) {
-  if (kind === "maintenance") return el("small", "Its drains have the moves");
+  if (kind === "maintenance") return el("small", "Each node's drain is a separate task");
   const rest = Object.entries(others).map(([state, count]) => count > 0 && `, ${count} ${state}`);
   const bar = el("progress", { max: total, value: done, "aria-label": "Moves done" });
   // An evacuation can leave an instance lost, which is no move.
@@ -38,8 +38,8 @@ export function taskProgress({ kind, progress: { total, done, ...others } }) {
 export const byUrgency = (moves) => moves.toSorted((a, b) => URGENCY.indexOf(a.state) - URGENCY.indexOf(b.state));
 
 const dataLost = ({ data_lost: summary, disks = [] }) => [
-  summary,
-  disks.map((disk) => el("div", el("b", disk.name), ` (pool ${disk.pool}): ${disk.data_lost}`)),
+  withCode(summary),
+  disks.map((disk) => el("div", el("b", disk.name), withCode(` (pool ${disk.pool}): ${disk.data_lost}`))),
 ];
 
 export function moveTable(moves) {
@@ -54,7 +54,7 @@ export function moveTable(moves) {
     Action: moves.some((move) => move.action) && ((move) => badge(move.action)),
     Snapshot:
       moves.some((move) => move.snapshot) && ((move) => move.snapshot && `${duration(move.snapshot_age_seconds)} old`),
-    Why: moves.some((move) => move.why) && ((move) => move.why && inPlainWords(move.why)),
+    Why: moves.some((move) => move.why) && ((move) => move.why && withCode(inPlainWords(move.why))),
     "Data lost": moves.some((move) => move.data_lost) && dataLost,
   });
 }

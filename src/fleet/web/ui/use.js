@@ -2,7 +2,7 @@
 
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, resourceStyle } from "../lib/format.js";
-import { meter, tile, usage, when } from "./widgets.js";
+import { meter, tile, unusedResources, usage, when } from "./widgets.js";
 
 const sizesOf = (row) =>
   Object.entries(RESOURCES).map(([unit, label]) => ({
@@ -13,7 +13,12 @@ const sizesOf = (row) =>
   }));
 
 const resourcesOf = ({ limit_resources: limits, used_resources: held }) =>
-  Object.entries(limits).map(([name, limit]) => ({ ...resourceStyle(name), used: held[name], limit }));
+  Object.entries(limits).map(([name, limit]) => ({
+    ...resourceStyle(name),
+    used: held[name],
+    limit,
+    isIdle: !held[name],
+  }));
 
 function resourceBars(row) {
   const bars = resourcesOf(row).map(({ label, unit, used, limit }) => usage(label, unit, used, limit));
@@ -51,7 +56,8 @@ export function useTiles(namespace, quota) {
   const figures = [...sizesOf(namespace), ...resourcesOf(namespace), ...(quota ? quotaFigures(quota) : [])];
   const room = ({ used, limit }) => (limit ?? Infinity) - used;
   const tighter = (first, second) => (room(second) <= room(first) ? second : first);
-  const tiles = [...Map.groupBy(figures, ({ label }) => label).values()].map((both) => useTile(both.reduce(tighter)));
+  const shown = [...Map.groupBy(figures, ({ label }) => label).values()].map((both) => both.reduce(tighter));
+  const { idle = [], others } = Object.groupBy(shown, ({ isIdle }) => (isIdle ? "idle" : "others"));
   const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, claimExpiry(namespace));
-  return el("div.tiles", tiles, claim);
+  return [el("div.tiles", others.map(useTile), claim), unusedResources("div.tiles", idle.map(useTile))];
 }

@@ -1,9 +1,9 @@
 // The nodes of a maintenance, or of its dry run.
 
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { inPlainWords } from "../sentences/decisions.js";
 import { words } from "../sentences/phrases.js";
-import { badge, instanceLink, link, nodeLink, table, withCode } from "./widgets.js";
+import { badge, instanceLink, link, nodeLink, table } from "./widgets.js";
 
 // What a state means, for a node of which the service gives no reason.
 const STATES = {

@@ -1,8 +1,8 @@
 // Small parts that all views share.
 
 import { may } from "../lib/api.js";
-import { el, nodesOf } from "../lib/dom.js";
-import { amount, duration, pairTexts, sentence } from "../lib/format.js";
+import { el, nodesOf, withCode } from "../lib/dom.js";
+import { amount, counted, duration, pairTexts, sentence } from "../lib/format.js";
 import { href } from "../lib/route.js";
 
 const TONES = {
@@ -14,16 +14,15 @@ const TONES = {
 const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "";
 
 export const badge = (text, tone = toneOf(text)) => el(`span.badge.${tone}`, text);
-export const notice = (tone, ...content) => el(`div.notice.${tone}`, content);
-export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", withCode(sentence(text))));
+export const notice = (tone, ...content) => el(`div.notice.${tone}`, withCode(content));
+export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", sentence(text)));
 export const empty = (...content) => el("p.empty", content);
 export const copyable = (text) => text && el("code.copy", text);
-/** The service marks commands and values in its texts with backticks. */
-export const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
 export const link = (text, path, query) => el("a", { href: href(path, query) }, text);
 export const nodeLink = (name) => name && (may("GET /nodes/{name}") ? link(name, `nodes/${name}`) : name);
 export const chips = (pairs, draw = String) => pairTexts(pairs).map((text) => el("span.chip", draw(text)));
-export const button = (text, onclick, kind = "") => el(`button.${kind}`, { type: "button", key: text, onclick }, text);
+export const button = (text, onclick, kind = "") =>
+  el(`button.${kind}`, { type: "button", key: text, onclick }, withCode(text));
 
 export const instanceLink = (uuid, name) => uuid && link(name || uuid.slice(0, 8), `instances/${uuid}`);
 export const namespaceLink = (name) => link(name, `namespaces/${name}`);
@@ -46,6 +45,12 @@ export const tile = (title, figure, note, bar) =>
 
 export const countTile = ({ label, unit, used, limit }) =>
   tile(`${label} in use`, amount(used, unit), `of ${amount(limit, unit)}`, meter(used, limit));
+
+export const unusedFold = (summary, content) => el("details.unused", el("summary.soft", summary), content);
+
+/** Fold away the tiles or bars of unused resources. `selector` is that of the element that holds them. */
+export const unusedResources = (selector, parts) =>
+  parts.length > 0 && unusedFold(`${counted(parts.length, "resource")} that no guest uses`, el(selector, parts));
 
 /** A description list. Entries without content are left out. */
 export function facts(entries) {

@@ -6,11 +6,9 @@ import { TIME } from "../lib/types.js";
 import { eventDetails } from "../ui/events.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { instanceLink, link, namespaceLink, nodeLink, pageHeader, table } from "../ui/widgets.js";
-import { instanceNames } from "./gpus.js";
 
 const PAGE = 25;
 const READS_MAX = 5;
-const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
 const CLUSTER_PAGES = new Map([
   ["config", ["Settings", "settings"]],
   ["images", ["Images", "images"]],
@@ -24,17 +22,11 @@ function seconds(label, text) {
   }
 }
 
-/** The log knows an instance only by its uuid. */
-async function objectId({ type, object }) {
-  if (type !== "instance" || !object || UUID.test(object)) return object;
-  return (await get(`/instances/${encodeURIComponent(object)}`)).uuid;
-}
-
 async function load(cursor, query) {
   const search = {
     by: query.by,
     object_type: query.type,
-    object_id: await objectId(query),
+    object_id: query.object,
     message: query.message,
     level: query.level,
     since_seconds: seconds("Newer than", query.since),
@@ -51,11 +43,10 @@ async function load(cursor, query) {
     next = page.next_cursor;
     if (!next || events.length === PAGE) break;
   }
-  const names = await instanceNames(events.map((event) => event.object_type === "instance" && event.object_id));
-  return { items: events.map((event) => ({ ...event, name: names.get(event.object_id) })), next_cursor: next };
+  return { items: events, next_cursor: next };
 }
 
-function subject({ object_type: type, object_id: id, name }) {
+function subject({ object_type: type, object_id: id, instance_name: name }) {
   if (type === "cluster") return CLUSTER_PAGES.has(id) ? link(...CLUSTER_PAGES.get(id)) : "Cluster";
   const links = {
     instance: () => instanceLink(id, name),

@@ -1,7 +1,7 @@
 // Back-tests: the cluster's past requests under other settings or nodes.
 
 import { get, may, post } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { counted, duration, sentence } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { go } from "../lib/route.js";
@@ -80,7 +80,7 @@ function reportOf(report) {
       "Notes",
       el(
         "div.card.stack",
-        report.notes.map((note) => el("p", note)),
+        report.notes.map((note) => el("p", withCode(note))),
       ),
     ),
   ];

@@ -18,7 +18,7 @@ export const claimTable = (claims, { withNamespace = true } = {}) =>
     Claim: !withNamespace && ((claim) => copyable(claim.uuid)),
     State: (claim) => [
       badge(claim.expired ? "expired" : claim.coverage_state),
-      claim.expired && claim.coverage_state === "active" && el("small", "reserved until the next reconcile pass"),
+      claim.expired && claim.coverage_state === "active" && el("small", "its capacity is released soon"),
       claim.namespace_deleted_at && el("small", "namespace deleted"),
     ],
     ...useColumns(claims),

@@ -13,6 +13,7 @@ import { el } from "../lib/dom.js";
 import { route } from "../lib/route.js";
 import {
   AMOUNTS,
+  CHOICE,
   DISK,
   DOCUMENT,
   FLAG,
@@ -27,9 +28,10 @@ import {
 } from "../lib/types.js";
 import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
-import { offerNetworks } from "../ui/network-choice.js";
+import { networkChoice } from "../ui/network-choice.js";
 import { pageHeader } from "../ui/widgets.js";
 
+const OPEN_GROUPS = ["Instance", "Access"];
 const RULES_EXAMPLE = '[{"resource": "metal_server", "operator": "has", "tags": {"rack": "a"}}]';
 
 function poolNames() {
@@ -43,7 +45,7 @@ function poolNames() {
 const fieldGroups = (admin, linked) => ({
   Instance: [
     { name: "name", label: "Name", required: true },
-    { name: "image", label: "Image", suggest: "/images", value: linked.image },
+    { name: "image", label: "Image", type: CHOICE, placeholder: "Choose…", suggest: "/images", value: linked.image },
     {
       name: "snapshot",
       label: "Snapshot",
@@ -64,6 +66,15 @@ const fieldGroups = (admin, linked) => ({
     },
     { name: "tags", label: "Tags", type: PAIRS, hint: "One key or key=value per line." },
   ],
+  Access: [
+    {
+      name: "ssh_keys",
+      label: "SSH keys",
+      type: SSH_KEYS,
+      placeholder: "ssh-ed25519 AAAA…",
+      hint: "One public key per line. Without a key, most images allow no login.",
+    },
+  ],
   "Several at once": GROUP_FIELDS,
   "Data disks": [
     {
@@ -74,15 +85,16 @@ const fieldGroups = (admin, linked) => ({
       hint: ["One disk per line, at most eight. snapshot=no leaves one out of snapshots. ", poolNames()],
     },
   ],
-  "Access and network": [
-    { name: "ssh_keys", label: "SSH keys", type: SSH_KEYS, hint: "One public key per line." },
+  "Cloud-init": [
     { name: "user_data", label: "User data", type: DOCUMENT, placeholder: "#cloud-config", hint: "At most 64 KiB." },
+  ],
+  "More network options": [
     {
       name: "networks",
-      label: "Networks",
+      label: "Network names",
       type: { ...NAMES, wide: true },
-      placeholder: "the node's first",
-      hint: "Separate names with commas.",
+      placeholder: "the node's default",
+      hint: "In the order of the guest's interfaces. Separate names with commas.",
     },
     admin && {
       name: "fixed_addresses",
@@ -170,10 +182,10 @@ export function createView() {
     },
   });
   followSource(form);
-  offerNetworks(form.field("networks"));
-  const cards = Object.entries(groups).map(([title, specs], index) => {
+  const cards = Object.entries(groups).map(([title, specs]) => {
     const fields = specs.filter(Boolean).map(({ name }) => form.field(name).element);
-    return el("details.card", { open: index === 0 }, el("summary", title), el("div.fields", fields));
+    if (title === "Access") fields.push(networkChoice(form.field("networks")));
+    return el("details.card", { open: OPEN_GROUPS.includes(title) }, el("summary", title), el("div.fields", fields));
   });
   const aside = el("aside.card.stack", el("h2", "Preview"), form.output, form.submit);
   form.element.append(el("div.create", el("div.stack", cards), aside));

@@ -1,4 +1,4 @@
-// One instance, with its decision, load, operations, console and events.
+// One instance: first how to reach it, then its load, details, disks and history.
 
 import { instanceActions } from "../actions/instance.js";
 import { rateLines } from "../actions/rates.js";
@@ -9,6 +9,7 @@ import { cpuList, duration, pairTexts, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { TIME } from "../lib/types.js";
 import { inPlainWords } from "../sentences/decisions.js";
+import { accessCard } from "../ui/access.js";
 import { placementCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
 import { instanceLoad } from "../ui/load.js";
@@ -74,7 +75,7 @@ const details = (instance) =>
     "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
     Snapshots: schedule(instance),
     Networks: instance.networks.join(", "),
-    Addresses: lines(instance.addresses),
+    "Reported addresses": lines(instance.addresses),
     "MAC addresses": lines(instance.mac_addresses),
     Interfaces: (instance.interfaces ?? []).map(networkInterface),
     "Fixed addresses": Object.entries(instance.fixed_addresses).map(fixedAddresses),
@@ -115,16 +116,14 @@ export const instanceView = (id) =>
           ". ",
           sentence(inPlainWords(waiting.reason)),
         ),
-      el(
-        "div.columns",
-        section("Details", el("div.card", details(instance))),
-        section("Decision", placementCard(instance), all("decisions")),
-      ),
+      hasConsole && accessCard(instance),
+      hasConsole && instance.node && may("GET /instances/{uuid}/console") && section("Console", serialConsole(uuid)),
       hasConsole && instance.node && instanceLoad(instance),
+      section("Details", el("div.card.two-columns", details(instance))),
       instanceDisks(instance),
       instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),
-      hasConsole && may("GET /instances/{uuid}/console") && section("Console", serialConsole(uuid)),
+      section("Decision", placementCard(instance), all("decisions")),
       section("Events", eventList(`/instances/${uuid}`, { stages: "false" })),
     ];
   });

@@ -1,10 +1,12 @@
 // The search for instances.
 
 import { batchActions } from "../actions/batch.js";
+import { addressesOf } from "../lib/addresses.js";
 import { get, may, session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { size } from "../lib/format.js";
 import { go } from "../lib/route.js";
+import { cpuUseCell, cpuUseReader } from "../ui/guest-load.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { RowSelection } from "../ui/selection.js";
 import { stateBadges } from "../ui/state.js";
@@ -28,13 +30,11 @@ export const createButton = () => may("POST /instances") && button("Create insta
 export const tagLinks = ({ tags }) => chips(tags, (tag) => link(tag, "instances", { tag }));
 
 function nameCell({ uuid, name, error, ...rest }, brief) {
-  return [instanceLink(uuid, name), el("small", brief ? size(rest) : copyable(uuid)), error && el("small.bad", error)];
-}
-
-/** Those that fleet gave it come first. compat(0.3.0): its API has no `interfaces`. */
-function addressesOf({ addresses: reported, fixed_addresses: fixed, interfaces = Object.values(fixed) }) {
-  const given = interfaces.flatMap(({ addresses }) => addresses.map((address) => address.split("/")[0]));
-  return [...new Set([...given, ...reported])];
+  return [
+    instanceLink(uuid, name),
+    el("small", brief ? size(rest) : copyable(uuid)),
+    error && el("small.bad", withCode(error)),
+  ];
 }
 
 function addressCell(instance) {
@@ -50,6 +50,7 @@ export const instanceTable = (instances, { brief = false, selection } = {}) =>
     Namespace: !brief && session?.admin && (({ namespace }) => namespace),
     Node: ({ node }) => nodeLink(node),
     Addresses: !brief && addressCell,
+    "CPU use": !brief && cpuUseCell,
     Size: !brief && size,
     Tags: !brief && tagLinks,
     Created: (instance) => when(instance.created_at),
@@ -58,10 +59,11 @@ export const instanceTable = (instances, { brief = false, selection } = {}) =>
 export function instancesView() {
   const actions = batchActions();
   const selection = actions.length ? new RowSelection(actions) : null;
+  const withCpuUse = cpuUseReader();
   const list = pagedList({
     load: (cursor, { search, tag = "", node, state, namespace }) =>
       get("/instances", { limit: 25, cursor, search, tag: tag.split(/\s*,\s*/), node, state, namespace }),
-    draw: (instances) => instanceTable(instances, { selection }),
+    draw: (instances) => instanceTable(withCpuUse(instances), { selection }),
     none: "No instances found.",
   });
   return [

@@ -73,7 +73,7 @@ export function namespaceView(name) {
       may("GET /auth/namespaces/{namespace}/keys") &&
         listSection("Keys", `${path}/keys`, {
           draw: keyTable,
-          none: "It has no key, so nobody can sign in to it.",
+          none: "It has no key. Create one to sign in to it.",
           aside: createKeyButton(name),
         }),
       quotaSection(name, quota),

@@ -9,10 +9,11 @@ import { blockNotice } from "../ui/blocks.js";
 import { cellMap } from "../ui/cells.js";
 import { eventList } from "../ui/events.js";
 import { fencingTable } from "../ui/fencing.js";
+import { cpuUseReader } from "../ui/guest-load.js";
 import { pagedList } from "../ui/list.js";
 import { nodeLoad } from "../ui/load.js";
 import { taskTable } from "../ui/task.js";
-import { chips, facts, link, notice, pageHeader, section, withCode } from "../ui/widgets.js";
+import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
 import { gpuUnitTable, instanceNames } from "./gpus.js";
 import { instanceTable } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
@@ -34,13 +35,21 @@ const details = (node) =>
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
 
+function instanceList(node) {
+  const withCpuUse = cpuUseReader();
+  return pagedList({
+    load: (cursor) => get("/instances", { node, limit: 10, cursor }),
+    draw: (instances) => instanceTable(withCpuUse(instances)),
+    none: "No instances.",
+  });
+}
+
 export const nodeView = (name) =>
   live(async () => {
     const latest = (path) => get(path, { node: name, limit: 3 });
     const [node, tasks, fencings] = await Promise.all([get(`/nodes/${name}`), latest("/tasks"), latest("/fencings")]);
     const units = [...node.gpus, ...node.mig_instances];
     const holders = await instanceNames(units.map((unit) => unit.bound_to));
-    const load = (cursor) => get("/instances", { node: name, limit: 10, cursor });
     const hasHardware = node.hardware?.cells.length > 0 || node.hardware?.locked_memory;
     return [
       pageHeader(node.name, nodeBadges(node), nodeActions(node)),
@@ -62,9 +71,9 @@ export const nodeView = (name) =>
           ". If the guests use all of theirs, the kernel kills some.",
         ),
       Object.entries(node.storage_pools).map(
-        ([pool, { offline }]) => offline && notice("bad", withCode(sentence(`Pool ${pool} is offline: ${offline}`))),
+        ([pool, { offline }]) => offline && notice("bad", sentence(`Pool ${pool} is offline: ${offline}`)),
       ),
-      node.hardware?.problems.map((problem) => notice("warn", withCode(sentence(problem)))),
+      node.hardware?.problems.map((problem) => notice("warn", sentence(problem))),
       el(
         "div.columns",
         section("Capacity", el("div.card.stack", nodeUsage(node))),
@@ -75,7 +84,7 @@ export const nodeView = (name) =>
       tasks.items.length > 0 && section("Tasks", taskTable(tasks.items), link("All tasks", "tasks", { node: name })),
       fencings.items.length > 0 && section("Fencings", fencingTable(fencings.items)),
       units.length > 0 && section("GPUs", gpuUnitTable(units, holders)),
-      section("Instances", pagedList({ load, draw: instanceTable, none: "No instances." })),
+      section("Instances", instanceList(name)),
       section("Events", eventList(`/nodes/${name}`)),
     ];
   });

@@ -3,11 +3,12 @@
 import { rebalanceButton } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { RESOURCES, duration, pairTexts, resourceStyle } from "../lib/format.js";
+import { RESOURCES, counted, duration, pairTexts, resourceStyle } from "../lib/format.js";
+import { disk, listed, memory } from "../sentences/phrases.js";
 import { blockNotice } from "../ui/blocks.js";
 import { loadChart, loadReader } from "../ui/chart.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import { badge, nodeLink, pageHeader, usage } from "../ui/widgets.js";
+import { badge, nodeLink, pageHeader, unusedResources, usage } from "../ui/widgets.js";
 
 const PAGE = 24;
 const SCAN = { nodes: 500, pages: 40 };
@@ -43,18 +44,35 @@ export function gpuPools(node) {
 
 export const gpuUsage = (node) => gpuPools(node).map(({ name, used, total }) => usage(name, "gpus", used, total));
 
-/** A resource that is held but no longer declared has the limit 0. */
-const customUsage = ({ custom_resources: counts, custom_resources_used: held }) =>
-  Object.entries(held).map(([name, used]) => usage(name, "custom", used, counts[name] ?? 0));
-
-function hardwareUsage([name, { used, total }]) {
-  const { label, unit } = resourceStyle(name);
-  return usage(label, unit, used, total);
+function poolFigures([name, { storage, offline, used_gb: used, limit_gb: limit, total_gb: total, free_gb: free }]) {
+  const label = `Pool ${name}${storage ? ` on ${storage}` : ""}${offline ? " (offline)" : ""}`;
+  return { label, unit: "disk_gb", used, total: limit, measured: (total ?? NaN) - (free ?? NaN), offline };
 }
 
-function poolUsage([name, { storage, offline, used_gb: used, limit_gb: limit, total_gb: total, free_gb: free }]) {
-  const label = `Pool ${name}${storage ? ` on ${storage}` : ""}${offline ? " (offline)" : ""}`;
-  return usage(label, "disk_gb", used, limit, (total ?? NaN) - (free ?? NaN));
+function resourceBars(node) {
+  // A resource that is held but no longer declared has the limit 0.
+  const custom = ([label, used]) => ({ label, used, total: node.custom_resources[label] ?? 0 });
+  const figures = [
+    ...Object.entries(node.storage_pools).map(poolFigures),
+    ...gpuPools(node).map((pool) => ({ ...pool, label: pool.name })),
+    ...Object.entries(node.hardware_resources).map(([name, sum]) => ({ ...sum, ...resourceStyle(name) })),
+    ...Object.entries(node.custom_resources_used).map(custom),
+  ];
+  const { shown = [], idle = [] } = Object.groupBy(figures, ({ used, offline }) =>
+    used || offline ? "shown" : "idle",
+  );
+  const bar = ({ label, unit, used, total, measured }) => usage(label, unit, used, total, measured);
+  return [shown.map(bar), unusedResources("div.stack", idle.map(bar))];
+}
+
+/** What the host really has of each resource whose limit is higher, or "". */
+export function overcommitted({ metrics, capacity }) {
+  const real = (name, value, show) => value > 0 && capacity?.limit[name] > value && show(value);
+  return listed([
+    real("cpus", metrics.cpu_threads, (threads) => counted(threads, "thread")),
+    real("memory_mb", metrics.memory_max, (mib) => `${memory(mib)} of memory`),
+    real("disk_gb", metrics.disk_total_gb, (gib) => `${disk(gib)} of disk`),
+  ]);
 }
 
 export function nodeUsage(node) {
@@ -71,10 +89,8 @@ export function nodeUsage(node) {
   return [
     until && el("p.bad", `Creates fail here. The node ranks last until ${new Date(until).toLocaleTimeString()}.`),
     Object.entries({ ...RESOURCES, instances: "Instances" }).map(bar),
-    Object.entries(node.storage_pools).map(poolUsage),
-    gpuUsage(node),
-    Object.entries(node.hardware_resources).map(hardwareUsage),
-    customUsage(node),
+    overcommitted(node) && el("small", `The limits include overcommit: the host has ${overcommitted(node)}.`),
+    resourceBars(node),
   ];
 }
 

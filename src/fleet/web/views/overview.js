@@ -11,46 +11,58 @@ import { decisionList } from "../ui/decision.js";
 import { statusSection } from "../ui/status.js";
 import { taskTable } from "../ui/task.js";
 import { useTiles } from "../ui/use.js";
-import { countTile, empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
+import { countTile, empty, link, meter, pageHeader, section, tile, unusedResources } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
-import { nodeGrid } from "./nodes.js";
+import { nodeGrid, overcommitted } from "./nodes.js";
 import { findQuota } from "./quotas.js";
 
 const ROWS = 8;
 const RESOURCES_SHOWN = 10;
 
-function* tiles({ cluster, ...sums }) {
+/** What instances hold. A claim reserves more until its namespace uses all of it. */
+function sizeTile(cluster, [name, label]) {
+  const reserved = cluster[`claims_unused_${name}`];
+  const inClaims = cluster[`claimed_${name}`] - reserved + cluster[`overage_${name}`];
+  const used = cluster[`unclaimed_used_${name}`] + inClaims;
+  const total = cluster[`total_${name}`];
+  const share = total ? `${percent(used / total)} of ${amount(total, name)}` : "no capacity yet";
+  return tile(`${label} committed`, amount(used, name), total === null ? "no limit" : share, [
+    total > 0 && meter(used, total),
+    reserved > 0 && el("small", `+ ${amount(reserved, name)} claimed`),
+  ]);
+}
+
+function resourceTile([name, { used, total }]) {
+  const { label, unit } = resourceStyle(name);
+  // An offline pool has no total, and must not look full.
+  if (total === 0) return tile(`${label} in use`, amount(used, unit), "no node offers any now");
+  return countTile({ label, unit, used, limit: total });
+}
+
+function furtherResources(sums) {
+  const gpus = sums.gpus ? [["gpus", { used: sums.gpus_used, total: sums.gpus }]] : [];
+  const fullness = ([, { used, total }]) => used / Math.max(total, 1);
+  const fullest = Object.entries(sums.custom_resources).sort((a, b) => fullness(b) - fullness(a));
+  const pools = Object.entries(sums.storage_pools).map(([name, sum]) => [`pool/${name}`, sum]);
+  return [...gpus, ...pools, ...Object.entries(sums.hardware_resources), ...fullest.slice(0, RESOURCES_SHOWN)];
+}
+
+function totals({ cluster, ...sums }) {
   const notes = [
     sums.nodes_closed && `${amount(sums.nodes_closed)} cordoned or draining`,
     sums.nodes_failing && `creates fail on ${amount(sums.nodes_failing)}`,
   ];
   const active = `${amount(sums.nodes_active)} of ${amount(sums.nodes)}`;
-  yield tile("Nodes active", active, notes.filter(Boolean).join(", ") || "none cordoned");
-  yield tile("Instances", amount(sums.instances), "holding capacity");
-  for (const [name, label] of Object.entries(RESOURCES)) {
-    const [used, total] = [cluster[`unclaimed_used_${name}`] + cluster[`claimed_${name}`], cluster[`total_${name}`]];
-    const share = total ? `${percent(used / total)} of ${amount(total, name)}` : "no capacity yet";
-    yield tile(
-      `${label} committed`,
-      amount(used, name),
-      total === null ? "no limit" : share,
-      total > 0 && meter(used, total),
-    );
-  }
-  if (sums.gpus) {
-    const inUse = `${amount(sums.gpus_used)} of ${amount(sums.gpus)}`;
-    yield tile("GPUs in use", inUse, "cards and MIG slices", meter(sums.gpus_used, sums.gpus));
-  }
-  const fullness = ([, { used, total }]) => used / Math.max(total, 1);
-  const fullest = Object.entries(sums.custom_resources).sort((a, b) => fullness(b) - fullness(a));
-  const pools = Object.entries(sums.storage_pools).map(([name, sum]) => [`pool/${name}`, sum]);
-  const shown = [...pools, ...Object.entries(sums.hardware_resources), ...fullest.slice(0, RESOURCES_SHOWN)];
-  for (const [name, { used, total }] of shown) {
-    const { label, unit } = resourceStyle(name);
-    // An offline pool has no total, and must not look full.
-    if (total === 0) yield tile(`${label} in use`, amount(used, unit), "no node offers any now");
-    else yield countTile({ label, unit, used, limit: total });
-  }
+  const { inUse = [], idle = [] } = Object.groupBy(furtherResources(sums), ([, { used }]) => (used ? "inUse" : "idle"));
+  const tiles = el(
+    "div.tiles",
+    tile("Nodes active", active, notes.filter(Boolean).join(", ") || "none cordoned"),
+    tile("Instances", amount(sums.instances), "holding capacity"),
+    Object.entries(RESOURCES).map((resource) => sizeTile(cluster, resource)),
+    inUse.map(resourceTile),
+  );
+  const aside = sums.first_nodes.some(overcommitted) && el("small", "The limits include overcommit");
+  return section("Totals", [tiles, unusedResources("div.tiles", idle.map(resourceTile))], aside);
 }
 
 async function fleetSummary(withLoad) {
@@ -61,7 +73,7 @@ async function fleetSummary(withLoad) {
   const shown = overview.first_nodes;
   const none = empty("No node is registered yet: ", el("code", "fleet node register NAME"));
   return [
-    section("Totals", el("div.tiles", [...tiles(overview)])),
+    totals(overview),
     tasks.items.length > 0 && section("Running tasks", taskTable(tasks.items), link("All tasks", "tasks")),
     section("Nodes", shown.length ? nodeGrid(await withLoad(shown)) : none, link("All nodes", "nodes")),
   ];

@@ -20,7 +20,7 @@ import {
   taskTitle,
   unrelievedNodes,
 } from "../ui/task.js";
-import { copyable, facts, link, nodeLink, notice, pageHeader, section, when, withCode } from "../ui/widgets.js";
+import { copyable, facts, link, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
 
 export const tasksView = () => [
   pageHeader("Tasks", null, rebalanceButton()),
@@ -67,7 +67,7 @@ export const taskView = (id) =>
   live(async () => {
     const task = await get(`/tasks/${id}`);
     const tone = task.state === "failed" ? "bad" : "warn";
-    const reason = task.reason && notice(tone, withCode(sentence(inPlainWords(task.reason))));
+    const reason = task.reason && notice(tone, sentence(inPlainWords(task.reason)));
     const emptiesNode = ["drain", "evacuate"].includes(task.kind);
     const cordoned = emptiesNode && task.state === "done" && el("p", `This task left ${task.node} cordoned.`);
     const hint = task.kind === "maintenance" && task.state === "running" && maintenanceHint();

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.served import As, Names, Served
+from tests.e2e.web.steps import in_module
 from tests.support.browser import Page, open_page
 
 pytestmark = pytest.mark.system
@@ -31,12 +32,8 @@ def page(served: Served, tmp_path_factory: pytest.TempPathFactory) -> Iterator[P
         yield opened
 
 
-def call(page: Page, module: str, expression: str) -> Any:
-    return page.run(f"import('/{module}').then((module) => {expression})")
-
-
 def test_ticks_are_round_and_reach_the_largest_value(page: Page) -> None:
-    assert call(page, "lib/axes.js", "[0.3, 1, 1.02, 20, 512].map(module.valueTicks)") == [
+    assert in_module(page, "lib/axes.js", "[0.3, 1, 1.02, 20, 512].map(module.valueTicks)") == [
         [0, 0.1, 0.2, 0.3],
         [0, 0.25, 0.5, 0.75, 1],
         [0, 0.5, 1, 1.5],
@@ -46,7 +43,13 @@ def test_ticks_are_round_and_reach_the_largest_value(page: Page) -> None:
 
 
 def test_history_is_read_again_when_the_next_sample_is_in(page: Page) -> None:
-    assert call(page, "ui/history.js", "[3, 40, 62, 500, null].map(module.secondsUntilNews)") == [60, 23, 5, 60, 60]
+    assert in_module(page, "ui/history.js", "[3, 40, 62, 500, null].map(module.secondsUntilNews)") == [
+        60,
+        23,
+        5,
+        60,
+        60,
+    ]
 
 
 def test_graphs_leave_gaps_and_give_the_values_of_a_chosen_point(
@@ -95,7 +98,7 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
 
     def text_of(**found: Any) -> str:
         drawn = f"[module.attentionList({json.dumps(calm | found)})].flat().filter(Boolean)"
-        return str(call(page, "ui/attention.js", f"{drawn}.map((part) => part.textContent).join()"))
+        return str(in_module(page, "ui/attention.js", f"{drawn}.map((part) => part.textContent).join()"))
 
     assert text_of() == "Nothing needs attention."
     assert text_of(unknown=["broken_rules"]).startswith("Could not find out all about broken rules.")
@@ -118,7 +121,7 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
 
 def test_overview_says_whether_a_host_may_die(page: Page) -> None:
     page.visit("")
-    page.sees("No. The loss of a host could need a person.")
+    page.activate("No. The loss of a host could need a person.")
 
     subjects = ["Database", "Redis", "API", "Reconciler", "Storage", "Fencing", "Room", "Backups"]
     assert page.texts(".status-checks strong") == subjects

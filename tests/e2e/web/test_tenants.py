@@ -3,7 +3,6 @@
 import pytest
 
 from tests.e2e.served import served_on
-from tests.support.browser import open_page
 from tests.support.network_nodes import add_network_node
 
 pytestmark = pytest.mark.system
@@ -15,12 +14,6 @@ def served(request, tmp_path_factory):
         for node in ("n1", "n2"):
             add_network_node(running, node)
         yield running
-
-
-@pytest.fixture(scope="module")
-def browser(served, tmp_path_factory):
-    with open_page(served.url, tmp_path_factory.mktemp("browser")) as page:
-        yield page
 
 
 @pytest.fixture
@@ -68,6 +61,7 @@ def test_quota_is_set_changed_shown_to_its_tenant_and_removed(served, admin, pag
     assert not page.texts("main button")
     page.visit("")
     page.sees("of 5 (quota)")
+    page.sees(f"{tenant} is above its quota. vCPUs: 2 of 1.")
 
     page.run("$('#sign-out').click()")
     page.sign_in("system", served.admin_key)
@@ -140,11 +134,10 @@ def test_tenant_creates_a_group_on_its_network(admin, page, tenant):
     page.fill("Keep apart by", "node")
     page.sees("Correct the marked fields.")
     page.fill("vCPUs", "1")
-    page.activate("Access and network")
     page.toggle("prod")
     page.sees("2 of the 3")
     page.activate("Ask for 2 instances")
-    page.sees("All 2 fit.")
+    page.sees("There is room")
 
     page.activate("Create")
 

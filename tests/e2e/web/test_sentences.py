@@ -1,0 +1,82 @@
+"""The words for events, decisions and operations."""
+
+import json
+import re
+from typing import Any
+
+import pytest
+
+from tests.e2e.served import Served
+from tests.e2e.web.steps import MARKUP, in_module
+from tests.support.browser import Page
+from tests.support.event_page import KNOWN, WAIVED
+
+pytestmark = pytest.mark.system
+
+
+def sentences(page: Page, *events: tuple[str, dict[str, Any]]) -> list[str]:
+    given = json.dumps([{"message": message, "payload": payload} for message, payload in events])
+    return list(in_module(page, "sentences/events.js", f"{given}.map(module.eventSentence)"))
+
+
+def test_every_event_is_a_sentence_although_its_fields_are_hidden(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+    events = [(message, {}) for message in in_module(page, "sentences/events.js", "[...module.SENTENCES.keys()]")]
+    events += [(message.text, dict.fromkeys(message.keys)) for message in KNOWN]
+
+    for (message, _), text in zip(events, sentences(page, *events), strict=True):
+        assert text != message
+        assert not re.search(r"undefined|null|NaN|\[object|  |[ :]$", text), text
+
+    hidden = {"dropped": {}, "dropped_total": 2, "dropped_by_reason": {"cordoned": 2}}
+    assert sentences(
+        page,
+        (WAIVED, {"node": "host-a"}),
+        ("schedule at stage scheduling_state", {"dropped": {"hv1": {"reason": "cordoned"}}}),
+        ("schedule at stage scheduling_state", hidden),
+        ("a message of a later release", {}),
+        ("disks repaired", {"disks": 3}),
+    ) == [
+        "All nodes that fit are busy; host-a was chosen anyway",
+        "Ruled out: hv1, because an operator cordoned the node",
+        "Ruled out: 2 nodes, because an operator cordoned the node",
+        "a message of a later release",
+        "disks repaired",
+    ]
+
+
+def test_summaries_name_no_stage_and_no_code(served: Served, page: Page) -> None:
+    expected = {
+        "0 of 13 nodes fit: 9 scheduling_state, 4 sufficient_idle_memory": (
+            "None of the 13 nodes fits (ruled out: 9 cordoned or draining, 4 short of memory)"
+        ),
+        "out_of_capacity; 0 of 3 nodes fit: 2 resources (not enough licence), 1 is its current node": (
+            "None of the 3 nodes fits (ruled out: 2 because there is not enough licence, 1 is its current node)"
+        ),
+        "node hv1 is not eligible: cordoned (an operator cordoned the node), at stage scheduling_state": (
+            "Node hv1 cannot take it: an operator cordoned the node"
+        ),
+        "the namespace's claim has no room: memory_mb (limit 4096, used 3072, requested 2048)": (
+            "The namespace's claim has no room: 3 GiB of 4 GiB of memory in use, 2 GiB more needed"
+        ),
+        "node is the only node, and it fits": "node is the only node, and it fits",
+    }
+    page.sign_in("system", served.admin_key)
+
+    written = f"{json.dumps(list(expected))}.map((summary) => module.decisionSentence({{summary}}))"
+
+    assert in_module(page, "sentences/decisions.js", written) == list(expected.values())
+
+
+def test_steps_and_backticks_do_not_show(page: Page) -> None:
+    page.sees("Sign in")
+    operation = {"kind": "create", "state": "running", "step": "hypervisor_create:1", "error": "see `fleet status`"}
+
+    row = in_module(page, "ui/operation.js", f"module.operationTable([{json.dumps(operation)}]).textContent")
+    notice = in_module(
+        page, "ui/widgets.js", f"module.notice('warn', ['`{MARKUP}`']).querySelector('code').textContent"
+    )
+
+    assert "creating the guest" in row
+    assert "see fleet status" in row
+    assert notice == MARKUP
