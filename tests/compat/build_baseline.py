@@ -30,7 +30,7 @@ from tests.compat import baseline_files
 from tests.compat.api_responses import answers, api
 from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import pack
-from tests.compat.scenario import basics, equipment, maintenance, open_work, snapshots, upkeep
+from tests.compat.scenario import basics, equipment, maintenance, open_work, snapshots, tenants, upkeep
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
@@ -64,6 +64,7 @@ def fill(scenario: Scenario) -> As:
     open_work.add_instances_on_own_nodes(scenario)
     snapshots.add_snapshots(scenario)
     equipment.add_nodes(scenario)
+    tenants.add_nodes(scenario)
     scenario.renew_samples()
     lab = equipment.add_quotas(scenario)
     with terminating(scenario.reconciler()), terminating(scenario.worker()):
@@ -72,6 +73,7 @@ def fill(scenario: Scenario) -> As:
         equipment.add_hardware(scenario, lab)
         equipment.add_data_disks(scenario, lab)
         equipment.add_destinations(scenario)
+        tenants.add_shop(scenario)
         snapshots.add_import(scenario)
         maintenance.add_nodes(scenario)
         upkeep.add_cut_off_node(scenario)
@@ -89,11 +91,13 @@ def fill(scenario: Scenario) -> As:
 
 def leave_work_open(scenario: Scenario, tenant: As) -> None:
     scenario.renew_samples()
+    tenants.add_rbd_node(scenario)
     with terminating(scenario.reconciler()):
         maintenance.leave_first_wave(scenario)
         open_work.leave_disk_repair(scenario)
         open_work.leave_equipped_moves(scenario)
         open_work.leave_disk_changes(scenario)
+        tenants.leave_operations(scenario)
         open_work.leave_migrations(scenario)
         open_work.leave_operations(scenario, tenant)
         open_work.leave_tasks(scenario)  # last: a task gives up a move that no worker takes within a minute
@@ -126,6 +130,8 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     domains = {file.name: json.loads(file.read_text()) for file in sorted(folder.glob("simulated-domains/*.json"))}
     with api(database_url, at_us, served.admin_key) as client:
         responses = answers(client)
+    # That API has registered this machine's own store, if it has one.
+    execute(database, "DELETE FROM snapshot_hosts WHERE host <> :host", host=CONTROL_HOST)
     store = pack(folder / "snapshots")
     kept = {"at_us": at_us, "secrets": scenario.secrets, "domains": domains, "snapshot_store": store, **responses}
     lines = (f"{json.dumps(key)}: {json.dumps(value, separators=(',', ':'))}" for key, value in kept.items())

@@ -44,6 +44,7 @@ SCRIPTS = baseline_files.matching("*.sql")
 OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]
 OF_LATER_RELEASES = [script for script in SCRIPTS if script not in OF_FIRST_RELEASE]
 SINCE_0_3_0 = [script for script in SCRIPTS if script.stem >= "r0022"]
+SINCE_0_4_0 = [script for script in SCRIPTS if script.stem >= "r0027"]
 WORKER_SECONDS_MAX = 120
 CHANGED = {
     r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
@@ -351,6 +352,8 @@ def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_
             check_data_disks(client, instances, tmp_path)
             check_hardware(client, instances, tmp_path)
             check_maintenance(client)
+        if ledger.script in SINCE_0_4_0:
+            check_shop(client, instances)
     undone = [(op["instance_uuid"], op["state"]) for op in operations if op["finished_at"] and op["state"] != "done"]
     assert undone == [(instances["cancelled-copy"]["uuid"], "cancelled")]
     ends = ENDS | ENDS_WITH_SNAPSHOTS if ledger.snapshot_store else ENDS
@@ -400,6 +403,19 @@ def check_hardware(client: TestClient, instances: dict[str, Any], folder: Path) 
     (claim,) = client.get("/auth/namespaces/lab/claims").json()["items"]
     used = {"gpus": 0, "dedicated-cpus": 7, "huge-pages-mb": 2048, "nic": 3, "licence": 5, "pool/bulk": 2}
     assert claim["used_resources"] == used
+
+
+def check_shop(client: TestClient, instances: dict[str, Any]) -> None:
+    for name, pool in (("root-moving", "bulk"), ("in-rbd", "vms")):
+        assert (name, instances[name]["state"], instances[name]["pool"]) == (name, "running", pool)
+    for name in ("in-rescue", "to-rescue"):
+        assert (name, instances[name]["state"], instances[name]["rescue"]["image"]) == (name, "running", "kept")
+
+    request = {"namespace": "shop", "cpus": 1, "memory_mb": 512, "networks": ["shop"], "placement": {"node": "shop-a"}}
+    uuid = client.post("/instances", json=request).raise_for_status().json()["uuid"]
+    last = client.get(f"/instances/{uuid}").json()
+    assert (last["interfaces"][0]["addresses"], last["disk_iops"]) == (["10.20.0.13/24"], 500)
+    assert client.post("/instances", json=request).json()["code"] == "quota_exceeded"
 
 
 def check_maintenance(client: TestClient) -> None:

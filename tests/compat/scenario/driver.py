@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
@@ -14,6 +12,7 @@ from tests.e2e.served import METRICS, As, Served, clean_environment
 from tests.servers import wait_until
 from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute
+from tests.support.forked_daemons import ForkedDaemon
 
 WAIT_SECONDS_MAX = 120
 POLL_SECONDS = 0.1
@@ -73,13 +72,14 @@ class Scenario:
         )
         return made
 
-    def daemon(self, name: str, *options: str, **variables: str) -> subprocess.Popen[bytes]:
+    def daemon(self, name: str, *options: str, **variables: str) -> ForkedDaemon:
         """Start a daemon of this release."""
-        command = [sys.executable, "-m", f"daemons.{name}", "--config", str(self.served.config), *options]
-        with self.served.log.open("ab") as log:
-            return subprocess.Popen(command, env={**clean_environment(), **variables}, stderr=log)
+        environment = clean_environment() | variables
+        return ForkedDaemon(
+            name, "--config", self.served.config, *options, environment=environment, log=self.served.log
+        )
 
-    def reconciler(self) -> subprocess.Popen[bytes]:
+    def reconciler(self) -> ForkedDaemon:
         return self.daemon("reconciler", FLEET_FENCE_FILE=str(self._fence_agent.file), FLEET_API_URL=self.served.url)
 
     def instance(self, name: str) -> dict[str, Any]:
@@ -163,7 +163,7 @@ class Scenario:
             self.ask("GET", f"/operations?node={node}&state={state}")["items"] for state in ("pending", "running")
         )
 
-    def worker(self, *nodes: str, **variables: str) -> subprocess.Popen[bytes]:
+    def worker(self, *nodes: str, **variables: str) -> ForkedDaemon:
         """Start the worker of these simulated nodes, or of all."""
         served = ("--nodes", ",".join(nodes)) if nodes else ("--all-simulated",)
         described = str(self.served.folder / "nodes.json")
@@ -209,17 +209,17 @@ class Scenario:
 
 
 @contextmanager
-def terminating(daemon: subprocess.Popen[bytes]) -> Iterator[None]:
-    with daemon:
-        try:
-            yield
-        finally:
-            daemon.terminate()
+def terminating(daemon: ForkedDaemon) -> Iterator[None]:
+    try:
+        yield
+    finally:
+        daemon.terminate()
+        daemon.wait(WAIT_SECONDS_MAX)
 
 
-def run_to_end(daemon: subprocess.Popen[bytes]) -> None:
+def run_to_end(daemon: ForkedDaemon) -> None:
     with terminating(daemon):
-        assert daemon.wait(WAIT_SECONDS_MAX) == 0, daemon.args
+        assert daemon.wait(WAIT_SECONDS_MAX) == 0, daemon.name
 
 
 def wait_for(condition: Callable[[], bool], what: str) -> None:

@@ -16,7 +16,7 @@ SWAPPING = {
 }
 ABILITIES = {
     "version": "9.0.0",
-    "networks": ["lan"],
+    "networks": ["lan", "trunk-20"],
     "features": list(Feature),
     "updates": True,
     "announces_stop": True,
