@@ -132,6 +132,15 @@ def test_no_move_takes_a_guest_off_or_onto_a_restricted_network(db, ctx, reason,
     assert moved_networks.of_new_domain(db, stored(ctx, guest), "both") == ("lan",)
 
 
+@pytest.mark.parametrize(("offered", "expected"), [(("wan", "lan"), ("lan",)), (("wan",), ()), (("lan", "wan"), ())])
+def test_evacuated_guest_keeps_its_network_if_the_next_node_has_it(db, ctx, offered, expected):
+    guest = running(ctx, {})
+    report(ctx, guest, networks=("lan",))
+    host(ctx, "next", *offered)
+
+    assert moved_networks.of_new_domain(db, stored(ctx, guest), "next") == expected
+
+
 def test_misspelled_network_lists_those_that_the_namespace_may_join(ctx):
     define(ctx)
 

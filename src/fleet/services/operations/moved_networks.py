@@ -1,4 +1,4 @@
-"""Keeps a guest that names no network from changing it by a move, if a cluster network is concerned.
+"""Keeps a guest that names no network on its present one, if the next node has it or a cluster network demands it.
 
 The stage `network_access` has chosen a suitable node, but on cached records, and perhaps long ago.
 """
@@ -19,8 +19,12 @@ def of_new_domain(db: Database, instance: InstanceView, node: str | None) -> tup
     present = reported_network(instance.guest)
     if instance.request.get("networks") or not present:
         return tuple(instance.request.get("networks", ()))
-    networks = records.load(db)
-    return (present,) if networks and not may_change(networks, present, offer_of(db, node).default_network) else ()
+    offer = offer_of(db, node)
+    if present == offer.default_network:
+        return ()
+    if present in offer.networks:
+        return (present,)
+    return () if may_change(records.load(db), present, offer.default_network) else (present,)
 
 
 def endpoint_for(
