@@ -213,6 +213,15 @@ def test_node_with_guests_needs_more_than_its_bmc(db, ctx, lease):
     assert problems_with("fence_apc") == {}
 
 
+def test_obstacle_is_shown_with_its_age(db, command):
+    _, without_obstacle = command()
+    forecast(db, a=FenceReason.GUEST_CANNOT_RESTART)
+    _, with_obstacle = command()
+
+    assert "obstacles were found" not in without_obstacle
+    assert "obstacles were found" in with_obstacle
+
+
 def test_obstacle_of_an_empty_node_matters_only_for_unknown_guests(db, ctx):
     forecast(db, b=FenceReason.NOT_IN_FILE)
     assert problems(ctx) == {}

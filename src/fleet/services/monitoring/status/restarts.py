@@ -87,12 +87,16 @@ def fencing(ctx: Context, survey: Survey) -> Check:
     if bmc_only:
         detail = f"guests on {listed(bmc_only)} restart only if the BMC answers, and a power cut silences it"
         problems.append(Problem(detail, _ADD_FALLBACK))
+    notes = [f"no guest runs on {listed(empty)}; {_SHOW_ALL}"] if empty else []
+    if nodes_by_reason or bmc_only:
+        # The other lines are read now, so just after a repair they can contradict this one.
+        notes.append(f"these obstacles were found {obstacles.age_seconds or 0:.0f} s ago; a repair shows with a delay")
     nodes = len(survey.guests_by_node)
     return Check(
         subject="fencing",
         summary=f"nodes without an obstacle: {nodes - len({*hindered, *bmc_only})} of {nodes}",
         problems=problems,
-        notes=[f"no guest runs on {listed(empty)}; {_SHOW_ALL}"] if empty else [],
+        notes=notes,
     )
 
 
