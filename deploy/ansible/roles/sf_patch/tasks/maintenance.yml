@@ -63,7 +63,9 @@
         msg: >-
           {{ 'continuing the unfinished maintenance, with the options of its start' if sf_patch_continues
           else 'no selected hypervisor has anything to install, run or reboot for' if sf_patch_started is skipped
-          else sf_patch_started.stdout_lines + sf_patch_started.stderr_lines }}
+          else (sf_patch_started.stdout_lines + sf_patch_started.stderr_lines)
+          | map('replace', '--stop-unmovable', '-e sf_patch_stop_unmovable=true')
+          | map('replace', '--ignore-pins', '-e sf_ignore_pins=true') | list }}
 
 - name: Patch the nodes as they become ready
   ansible.builtin.include_tasks: rounds.yml
