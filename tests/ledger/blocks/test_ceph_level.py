@@ -106,12 +106,12 @@ def test_guest_moves_only_once_the_node_is_blocked(site):
 
     assert (fencing.action, fencing.state, fencing.power) == ("block", "done", None)
     assert outages.read(site.db).attempts == 1
-    assert len(rollback.blockers(site.db, "r0025")) == 2
+    assert len(rollback.blockers(site.db, "r0025")) == 3
     [move] = site.step(steps.get(site.ctx, fencing.task_id)).moves
     assert move.state == "waiting"
     assert site.recover(fencing).state == "done"
     assert rollback.forget_history(site.db, "r0022") == 0  # the node is still blocked
-    assert rollback.forget_history(site.db, "r0025") == 1
+    assert rollback.forget_history(site.db, "r0025") == 2  # the fencing, and the mark of its cordon
     assert rollback.blockers(site.db, "r0025") == []
     assert site.ceph.addresses() == ADDRESSES["a"]
 

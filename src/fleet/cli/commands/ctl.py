@@ -193,7 +193,8 @@ def check_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config 
 def prepare_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
     """Delete the records of finished rescues, disk moves and fencings that an earlier release cannot list.
 
-    Their events stay. While `check-rollback` lists anything else, this deletes nothing and exits 1.
+    Their events stay. Automatic cordons become an operator's.
+    While `check-rollback` lists anything else, this deletes nothing and exits 1.
     """
     _list_obstacles(cli, ledger_format, config, forgets_history=True)
 

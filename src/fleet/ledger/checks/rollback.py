@@ -139,6 +139,14 @@ FEATURES: Final = (
         forget=Sql("DELETE FROM fencings WHERE action = 'block' AND finished_at IS NOT NULL"),
     ),
     _Feature(
+        since="r0026",
+        # An earlier release never clears the mark. After the next upgrade, an operator's cordon would pass for fleet's.
+        name="the record that a cordon was automatic",
+        users=Sql("SELECT '' AS namespace, name, '' AS uuid FROM nodes WHERE auto_cordoned ORDER BY name LIMIT :limit"),
+        remedy=PREPARE,
+        forget=Sql("UPDATE nodes SET auto_cordoned = 0 WHERE auto_cordoned"),
+    ),
+    _Feature(
         since="r0025",
         name="a node with an RBD pool",  # an earlier release would evacuate it without a block
         users=Sql("""
@@ -398,7 +406,7 @@ def blockers(db: Database, ledger_format: str) -> list[Blocker]:
 
 
 def forget_history(db: Database, ledger_format: str) -> int:
-    """Delete the records of finished work that the earlier release cannot list, and return their number.
+    """Delete the records of finished work that the earlier release cannot handle, and return their number.
 
     They stay while anything else is in the way: work that is still open may depend on them, and so do some checks.
     """
