@@ -12,6 +12,8 @@ pytestmark = pytest.mark.timeout(3600)
 TASKS = """
 - hosts: hypervisors
   gather_facts: false
+  vars:
+    sf_found: {stdout_lines: []}  # the preflight of the role sf finds no installation on these hosts
   roles: [sf_defaults]
   tasks:
     - ansible.builtin.import_role: {name: sf_hypervisor, tasks_from: check}
