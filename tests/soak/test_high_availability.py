@@ -58,6 +58,9 @@ def create(host, name, node):
 
 
 def assert_works(host, node):
+    # With admin.sh alone, the other control host would answer for this one.
+    own_api = "/opt/sf/sf-deploy fleet node list >&2 && echo answers"
+    wait_until(lambda: host.run(own_api, check=False), f"the API of {host.name} answers")
     create(host, "probe", node)
     fleet(host, "instance delete probe --wait")
     wait_until(lambda: fleet(host, "ctl audit-domains >&2 && echo agree", check=False), "domains and charges agree")
