@@ -81,8 +81,7 @@ def of_idle_fleet(releases: Sequence[Release]) -> list[Figure]:
         for site, _ in fleets:
             name = site.release.name
             execute(site.database, LOAD)
-            if name == FLEET:
-                execute(site.database, GUEST_LOADS)
+            execute(site.database, GUEST_LOADS)
             sizes[name] = _figure(f"an idle node with {GUESTS} guests: {name}", _sizes(site), NODES)
     figures = list(sizes.values())
     if PEER in sizes:
