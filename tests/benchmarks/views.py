@@ -21,7 +21,15 @@ from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.records import cluster_config, leases, summaries
 from fleet.ledger.records.summaries import Subject
-from fleet.services.monitoring import expiring, node_troubles, overview, rule_check, verification
+from fleet.services.monitoring import (
+    exceeded_limits,
+    expiring,
+    guest_troubles,
+    node_troubles,
+    overview,
+    rule_check,
+    verification,
+)
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import COST_RATIO_MAX, FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
@@ -162,6 +170,8 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
         expiring.store(db, lease)
     if summaries.get(db, Subject.NAMESPACE_USE).age_seconds > namespace_use.RENEW_SECONDS:
         namespace_use.store_large(db, lease)
+    if summaries.get(db, Subject.GUEST_TROUBLES).age_seconds > guest_troubles.RENEW_SECONDS_MAX:
+        guest_troubles.store(db, lease)
 
 
 def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int, ratio_max: float) -> list[Figure]:
@@ -190,6 +200,9 @@ def _run_duties(site: ProductionSite, lease: leases.LeaderLease) -> list[Figure]
     duties = {
         "sums of the overview": partial(overview.store_sums, db, lease),
         "nodes that need attention": partial(node_troubles.store, db, lease),
+        "expiries": partial(expiring.store, db, lease),
+        "halted guests": partial(guest_troubles.store, db, lease),
+        "exceeded limits": partial(exceeded_limits.store, db, lease),
         "sums of the namespaces": partial(namespace_use.store_large, db, lease),
         "count of broken rules": partial(rule_check.store_count, db, lease, cluster_config.load(db)),
         "verification": partial(verification.store_if_due, db, lease, 0),
