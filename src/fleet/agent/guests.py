@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from fleet.agent import end_rescue, panics, repair_disks, resize, update
 from fleet.agent.attempt import guest_info
+from fleet.agent.full_pools import FullPoolWatch
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.oom_kills import OomKills
@@ -57,6 +58,7 @@ class GuestWatcher:
         self.driver = driver
         self.report = NodeReport(control, node)
         self.oom_kills = OomKills(monotonic=monotonic)
+        self._full_pools = FullPoolWatch(control, driver, monotonic)
         self._monotonic = monotonic
         self._is_stopped_by_block = is_stopped_by_block
         self._domains: dict[str, Domain] = {}  # fleet's own; like the next four, by uuid
@@ -201,6 +203,10 @@ class GuestWatcher:
         differed = self._report_state(guest, domain) or end_rescue.request_if_needed(self.control, self.driver, guest)
         if not differed:  # an open repair would keep the state from being recorded
             differed = repair_disks.request_if_needed(self.control, guest, domain)
+        if not differed and domain.paused_by == PauseReason.IO_ERROR:
+            # compat(0.3.0): its API lacks the call
+            with logged_errors(_log, "guest.not_resumed", instance_id=guest.uuid, node=self.node):
+                self._full_pools.try_resume(guest)
         self._report_sizes(guest, domain)
         if guest.lost_user_data_sha256:  # before the facts, for which a migration waits
             user_data = self.driver.user_data(guest.uuid)

@@ -555,6 +555,14 @@ class Hypervisor(Protocol):
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""
         return {}
 
+    def has_room_again(self, uuid: str) -> bool:
+        """Whether the guest is paused only because file systems were full, and all of them have room now."""
+        return False
+
+    def resume_after_full_pool(self, uuid: str) -> None:
+        """End such a pause, and no other. A guest that is being copied stays paused."""
+        return
+
     def save_variables(self, uuid: str) -> None:
         """Keep the guest's UEFI variables where an evacuation finds them. Only for a guest that belongs here."""
         return

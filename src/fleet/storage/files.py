@@ -78,10 +78,15 @@ def write_once(path: Path, write: Callable[[Path], object]) -> None:
         temporary.unlink()
 
 
-def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: str) -> None:
-    """Refuse a file that would use the reserved disk space. The folder may be missing, or closed to this user."""
+def free_bytes(folder: Path) -> int:
+    """The folder may be missing, or closed to this user."""
     visible = next(path for path in (folder, *folder.parents) if os.access(path, os.F_OK))
-    if shutil.disk_usage(visible).free - reserved_bytes < size_bytes:
+    return shutil.disk_usage(visible).free
+
+
+def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: str) -> None:
+    """Refuse a file that would use the reserved disk space."""
+    if free_bytes(folder) - reserved_bytes < size_bytes:
         raise no_room("the node's disk", size_bytes, content)
 
 

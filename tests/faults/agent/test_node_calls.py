@@ -92,6 +92,7 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
         lambda node_id: other.call(guests.report_user_data, node_id, uuid, "#!/bin/sh"),
         lambda node_id: other.call(guests.report_state, node_id, uuid, as_of, running=False, cause=StopCause.HOST),
         lambda node_id: other.call(guests.report_pause, node_id, uuid, as_of, "user"),
+        lambda node_id: other.call(guests.may_resume, node_id, uuid, as_of),
         lambda node_id: other.call(guests.report_panic, node_id, uuid, as_of, has_rebooted=False),
         lambda node_id: other.call(sleep.report_idle, node_id, uuid, as_of),
         lambda node_id: other.call(sleep.awake, [node_id]),

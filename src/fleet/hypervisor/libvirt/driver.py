@@ -42,7 +42,7 @@ from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
 from fleet.hypervisor.libvirt.disks.move import DiskMoves
 from fleet.hypervisor.libvirt.disks.snapshot import sockets_folder
 from fleet.hypervisor.libvirt.domain_list import read_domains
-from fleet.hypervisor.libvirt.guest import arrival
+from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
@@ -109,6 +109,7 @@ class LibvirtHypervisor(Hypervisor):
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
         self._saving = TimeLimit(GUEST_SECONDS)
+        self._measuring_room = TimeLimit(GUEST_SECONDS)
         self._access = DiskAccess(self._link, self._storage)
         self._data_disks = DataDisks(
             link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
@@ -286,6 +287,12 @@ class LibvirtHypervisor(Hypervisor):
 
     def resume(self, uuid: str) -> None:
         power.resume(self._link, uuid)
+
+    def has_room_again(self, uuid: str) -> bool:
+        return full_pool.has_room_again(self._link, uuid, self._measuring_room)
+
+    def resume_after_full_pool(self, uuid: str) -> None:
+        full_pool.resume(self._link, uuid)
 
     def end_panic(self, uuid: str, *, resume: bool) -> None:
         power.end_panic(self._link, uuid, resume=resume)

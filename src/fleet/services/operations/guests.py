@@ -9,17 +9,19 @@ from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger import updates
 from fleet.ledger.apply import apply
 from fleet.ledger.networks import interface_changes, members
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import blocks, node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import events, instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest
+from fleet.model.blocks import BlockState
 from fleet.model.domain import DomainRecord, PauseReason, StopCause
 from fleet.model.guest import Guest
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
 from fleet.model.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
 from fleet.services.base.calls import NodeScope, node_call
@@ -187,6 +189,20 @@ def report_pause(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, reason
     else:
         event = Event("instance", uuid, "guest was paused", {"node": instance.node, "reason": str(reason)}, "warning")
     apply(scope.db, [Plan(changes=(change,), events=(event,))])
+
+
+@node_call("guests.may_resume")
+def may_resume(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> bool:
+    """Whether a guest that a failed write has paused belongs to this node alone, and no work relies on its pause."""
+    queue = operations.unfinished(scope.db, uuid)
+    instance = _unchanged(scope, node_id, uuid, as_of_us)  # read second, to see the result of a finished operation
+    if instance is None or instance.pause_reason != PauseReason.IO_ERROR or instance.disk_move or queue:
+        return False
+    node = node_registry.get(scope.db, instance.node or "")
+    if node is None or node.state is NodeState.MISSING:  # its fencing may have begun
+        return False
+    block = blocks.get(scope.db, node.name)
+    return block is None or block.state is BlockState.NONE
 
 
 @node_call("guests.panic")

@@ -1,0 +1,57 @@
+"""A guest that QEMU has paused because a write found no room. QEMU repeats that write when the guest continues."""
+
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.changes import live_tree
+from fleet.hypervisor.libvirt.disks.mirrors import mirrors_of
+from fleet.hypervisor.libvirt.guest import arrival
+from fleet.hypervisor.libvirt.guest.clock import set_clock
+from fleet.hypervisor.libvirt.power import GUEST_SECONDS
+from fleet.model.units import GIB
+from fleet.storage.files import free_bytes
+from fleet.time_limit import TimeLimit
+
+ROOM_BYTES_MIN: Final = GIB  # with less, the guest would soon be paused again
+
+
+def has_room_again(link: LibvirtConnection, uuid: str, limit: TimeLimit) -> bool:
+    if link.is_stalled(uuid):  # its QEMU may hang
+        return False
+    folders = link.on_domain(uuid, partial(_full_folders, link.libvirt), GUEST_SECONDS, lane=Lane.GUEST)
+    if not folders:
+        return False
+    try:
+        return limit.run(lambda: min(map(free_bytes, folders))) >= ROOM_BYTES_MIN
+    except OSError:  # also a timeout
+        return False
+
+
+def resume(link: LibvirtConnection, uuid: str) -> None:
+    lib = link.libvirt
+
+    def resume_undisturbed(domain: Any) -> None:
+        if not _full_folders(lib, domain) or arrival.is_held(lib, domain):
+            return
+        # A migration, a fork or a move of a disk that has found the guest paused relies on that.
+        if domain.jobInfo()[0] == lib.VIR_DOMAIN_JOB_NONE and not mirrors_of(domain):
+            domain.resume()
+            set_clock(lib, domain)
+
+    link.on_domain(uuid, resume_undisturbed, lane=Lane.GUEST)
+
+
+def _full_folders(lib: Any, domain: Any) -> list[Path]:
+    """Empty: the guest is not paused, or a full file system is not the only cause."""
+    if tuple(domain.state()) != (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_IOERROR):
+        return []
+    live = live_tree(domain)
+    folders = []
+    for target, error in domain.diskErrors().items():
+        source = live.find(f"devices/disk/target[@dev='{target}']/../source[@file]")
+        if error != lib.VIR_DOMAIN_DISK_ERROR_NO_SPACE or source is None:
+            return []
+        folders.append(Path(source.attrib["file"]).parent)
+    return folders
