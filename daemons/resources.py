@@ -11,6 +11,7 @@ from threading import Thread
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
+from fleet.agent.departures import DepartureWatch
 from fleet.agent.drivers import (
     LIBVIRT,
     drivers_of,
@@ -32,7 +33,7 @@ from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
-from fleet.storage.pools import Pools
+from fleet.storage.pools import Pools, lockless_pools
 
 
 def options(parser: argparse.ArgumentParser) -> None:
@@ -58,6 +59,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         published = resources.publish(measurer.names())
         sys.stdout.write(json.dumps({"published": published, "of": len(measurer.names())}) + "\n")
         return DONE if published == len(measurer.names()) else BROKEN
+    # Only the API can reach another node's worker.
+    if isinstance(measurer, RealNode) and not settings.database_url and lockless_pools(settings):
+        departures = DepartureWatch(resources.control, measurer.hypervisor)
+        Thread(target=departures.run, args=(daemon.stop,), name="departures", daemon=True).start()
     daemon.notifier.ready()
     resources.run(daemon.stop, daemon.notifier.alive)
     if not daemon.options.simulated:

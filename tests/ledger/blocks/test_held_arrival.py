@@ -7,10 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import release_watch
+from fleet.agent.departures import DepartureWatch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
 from fleet.model.errors import ApiUnavailable, QueueUnavailable, WorkerSilent
+from fleet.services.operations import departures
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery.lost_node import give_up
 from tests.support.block_setup import ADMIN, BlockSite
@@ -65,6 +67,51 @@ def test_guest_of_a_silent_source_starts_only_after_the_block(site, release_hold
     site.work()
     assert "b" in site.runs_on()
     assert site.instance().node == "b"
+    release_hold.assert_not_called()
+
+
+def end_copy_without_worker(site):
+    """Return the watch of the source's `sf-resources`."""
+    watch = DepartureWatch(site.workers["a"].control, site.drivers["a"])
+    watch.look()
+    [domain] = site.drivers["a"].domains()
+    site.drivers["b"].put(replace(domain, state=DomainState.PAUSED))
+    site.drivers["a"].delete(site.uuid, keep_disks=True)
+    return watch
+
+
+def test_guest_is_released_while_the_worker_of_its_source_is_down(site, release_hold):
+    watch = end_copy_without_worker(site)
+    site.dead.add("b")
+    watch.look()
+    site.dead.clear()
+    watch.look()
+    watch.look()
+    release_hold.assert_called_once_with(site.uuid)
+
+    site.work()
+    site.work()
+    assert site.instance().node == "b"
+
+
+def test_late_report_does_not_release_a_guest_that_is_on_its_source_again(site, release_hold):
+    [domain] = site.drivers["a"].domains()
+    watch = end_copy_without_worker(site)
+    site.dead.add("b")
+    watch.look()
+    site.dead.clear()
+    site.drivers["a"].put(domain)
+    watch.look()
+    release_hold.assert_not_called()
+
+
+def test_only_the_source_of_the_present_copy_can_report_a_departure(site, release_hold):
+    [migration] = operations.unfinished(site.db, site.uuid)
+    site.workers["b"].control.call(departures.report, site.uuid, migration.uuid)
+    site.workers["a"].control.call(departures.report, site.uuid, site.ctx.new_uuid())
+    end_copy_without_worker(site)
+    site.evacuate("a")
+    site.workers["a"].control.call(departures.report, site.uuid, migration.uuid)
     release_hold.assert_not_called()
 
 

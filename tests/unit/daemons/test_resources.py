@@ -7,6 +7,7 @@ from daemons import resources
 from fleet.agent import panics
 from fleet.agent.sampler import RealNode
 from fleet.model.domain import DomainState
+from fleet.model.pool_setting import RbdLocation
 
 
 def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
@@ -32,3 +33,15 @@ def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
     resources.serve(Mock(database_url=""), daemon)
 
     driver.end_panic.assert_called_once_with("plain", resume=True)
+
+
+def test_node_with_rbd_watches_for_departures(monkeypatch):
+    watching = Event()
+    daemon = Mock(prepared=Mock(RealNode, hypervisor=Mock(), is_hypervisor=True), once=False)
+    for name in ("NodeApiClient", "Resources", "PanicWatch"):
+        monkeypatch.setattr(resources, name, Mock())
+    monkeypatch.setattr(resources.DepartureWatch, "run", lambda _watch, _stop: watching.set())
+
+    resources.serve(Mock(database_url="", node_storage_pools={"vms": Mock(RbdLocation)}), daemon)
+
+    assert watching.wait(30)

@@ -15,13 +15,14 @@ from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
-from fleet.services.operations import backlog, begin, finish_migration, guests, node_report, storage_waits
+from fleet.services.operations import backlog, begin, departures, finish_migration, guests, node_report, storage_waits
 from fleet.services.recovery import domain_comparison, safeguard, sole_writer, unblocking
 
 # Importing a module registers its calls. `begin` imports the modules of all kinds of operations.
 MODULES: Final = (
     backlog,
     begin,
+    departures,
     finish_migration,
     storage_waits,
     guests,
