@@ -76,6 +76,17 @@ def test_new_disk_is_overwritten_only_if_it_is_named(site: Outage, uuid: str) ->
     assert site.differences() == []
 
 
+def test_restore_that_dies_with_its_node_keeps_its_snapshot(site: Outage, uuid: str) -> None:
+    restore_instance(site.context, uuid, None, next_scheduled(site))
+    execute(site.db, "UPDATE operations SET step = 'replace' WHERE kind = 'restore'")
+    assert listed(site)[0].rotating
+
+    site.kill("n1")
+    site.run(site.evacuate())
+
+    assert not listed(site)[0].rotating
+
+
 def test_snapshot_of_0_3_0_matches_by_name(site: Outage, uuid: str) -> None:
     execute(site.db, "UPDATE disk_snapshots SET data_disks = JSON_REMOVE(data_disks, '$.ids')")
     change(site, uuid, *ADD_ANEW)

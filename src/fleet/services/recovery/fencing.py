@@ -15,6 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
+from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
@@ -115,9 +116,12 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     # The loss replaces its error, without which it would count as stopped on request.
     if instance.is_off and instance.error and not unrequested_stop(ctx.database, uuid):
         events.append(Event("instance", uuid, FAILED_BEFORE_LOSS, {"error": instance.error}, "warning"))
+    # A restore may have replaced disks, or leave blank ones. Snapshots of those must not displace the earlier ones.
+    ends_restore = any(operation.kind is OperationKind.RESTORE for operation in queue)
     return Plan(
         charge=disk_moves.spare_release(ctx.database, instance) or rescues.release(ctx.database, instance),
         changes=(rescues.marked_over(lost, instance), *voiding(*queue), *endings),
+        disk_snapshot=LeavingRotation(uuid) if ends_restore else None,
         events=tuple(events),
     )
 
