@@ -73,7 +73,9 @@ class Libvirt(simulated.SimulatedHypervisor):
     """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
 
     def __init__(self, node: str, **options) -> None:
-        folder = options.get("folder") or options["pools"].path_of("default")  # release 0.2.0 has no pools
+        pools = options["pools"]
+        # compat(0.3.0): its pools are only folders.
+        folder = pools.path_of("default") if hasattr(pools, "path_of") else pools["default"].folder
         (folder / "simulated-domains").mkdir(exist_ok=True)
         super().__init__(folder / "simulated-domains" / f"{node}.json")
 
