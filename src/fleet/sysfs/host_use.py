@@ -74,7 +74,8 @@ def _device_writers(root: Path) -> dict[str, str]:
             continue
         with suppress(OSError):  # it has ended, or is another user's
             for descriptor in entries_of(process / "fd"):
-                if device := _written_device(process, descriptor):
+                device = _written_device(process, descriptor)
+                if device:
                     writers.setdefault(device, text_of(process / "comm"))
     return writers
 
