@@ -2,6 +2,7 @@
 
 import json
 import re
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -71,9 +72,11 @@ def test_every_reason_against_a_host_is_reported(tmp_path: Path) -> None:
         "renewed": {"found": installed, "sf_tls_new_ca": "true", "sf_auth_secret": "given"},
         "new": {"found": [], "sf_needs_installation": True, "release": "11.9", "user": 1000},
     }
+    with zipfile.ZipFile(tmp_path / "sf_fleet.whl", "w") as wheel:
+        wheel.writestr("fleet/ledger/migrations/versions/r0027_tenants.py", "")
     # These replace what the tasks read from the machine that runs the test.
     given = {
-        "sf_found": {"stdout_lines": "{{ found }}"},
+        "sf_found": {"stdout": "{{ found | join('\n') }}", "stdout_lines": "{{ found }}"},
         "ansible_facts": {
             "distribution": "Debian",
             "distribution_version": "{{ release | default('12.5') }}",
