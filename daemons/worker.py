@@ -96,6 +96,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     storage = _watch_storage(settings, drivers(node), daemon.stop) if node else None
     pools = Pools.of(settings) if node else None
     block_watch = _watch_blocks(settings, drivers(node), pools, daemon.stop) if pools else None
+    if pools and pools.further:  # in a node's only pool, QEMU itself writes the variables beside the root disk
+        Thread(target=drivers(node).watch_variables, args=(daemon.stop,), name="variables", daemon=True).start()
     client = connect(settings.redis_url, blocking=True)
     control = _reach_control_plane(settings, daemon, node, slots)
     if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):

@@ -6,7 +6,9 @@ import ctypes
 import hashlib
 import json
 import shutil
-from collections.abc import Mapping
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +72,18 @@ def marked_pool(folder: Path, storage: str = "") -> PoolLocation:
     folder.mkdir(parents=True, exist_ok=True)
     PoolMarker(folder.name, fixed_size_gb=100).write(folder)
     return PoolLocation(str(folder), storage)
+
+
+@contextmanager
+def watching_variables(driver: LibvirtHypervisor) -> Iterator[None]:
+    stop = threading.Event()
+    thread = threading.Thread(target=driver.watch_variables, args=(stop,))
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
 
 
 def move_root(driver: LibvirtHypervisor, uuid: str, pool: str, size_gb: int = 1) -> None:

@@ -13,6 +13,7 @@ A method that removes or replaces a disk on shared storage raises DISK_LOCKED wh
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from threading import Event
 from typing import Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
@@ -565,6 +566,10 @@ class Hypervisor(Protocol):
 
     def save_variables(self, uuid: str) -> None:
         """Keep the guest's UEFI variables where an evacuation finds them. Only for a guest that belongs here."""
+        return
+
+    def watch_variables(self, stop: Event) -> None:
+        """Until `stop`, do the same whenever a running guest changes them."""
         return
 
     def has_local_variables(self, uuid: str, root_pool: str) -> bool:

@@ -10,6 +10,7 @@ import pytest
 
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
+from fleet.storage.home import VARIABLES
 from fleet.trial.control_plane import command_path
 from tests.hypervisor.libvirt_driver import marked_pool
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
@@ -121,3 +122,24 @@ def test_guest_misses_no_block(host_packages, hosts_folder, kills):
         for point, victim in KILLS[kills]:
             print("case", point, victim)
             guest.move(point, victim)
+
+
+def test_worker_copies_changed_uefi_variables_while_the_api_is_down(host_packages, hosts_folder):
+    image = hosts_folder / "blank.raw"
+    boot_sector = bytes(510) + b"\x55\xaa"
+    image.write_bytes(boot_sector.ljust(2**20, b"\0"))
+    settings = {"NODE_STORAGE_POOLS": f"bulk={marked_pool(hosts_folder / 'bulk').path}"}
+    with libvirt_node(host_packages, settings=settings) as node:
+        node.caller.request("POST", "/images", {"name": "blank", "path": str(image), "firmware": "uefi"})
+        created = node.caller.instances.create("db", image="blank", cpus=1, memory_mb=96, disk_gb=1).raw
+        node.finish(created)
+        node.finish(node.caller.instances.move_disk("db", "root", pool="bulk").raw)
+        copy = hosts_folder / "bulk" / created["uuid"] / VARIABLES
+        node.plane.processes.children["sf-api"].terminate()
+        node.plane.processes.children["sf-api"].wait(60)
+
+        with (node.host.state / "instances" / created["uuid"] / VARIABLES).open("r+b") as variables:
+            variables.seek(-4, os.SEEK_END)
+            variables.write(b"late")
+
+        wait_until(lambda: copy.read_bytes().endswith(b"late"), seconds=50, what="the copy")

@@ -26,7 +26,7 @@ from fleet.storage.home import VARIABLES
 from fleet.storage.rbd.forks import RbdClone
 from tests.faults.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.hypervisor import libvirt_rig
-from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware
+from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware, watching_variables
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, incoming, put_disk_image, take_snapshot, write_as_guest
 from tests.servers import wait_until
 
@@ -340,6 +340,32 @@ def test_start_wake_and_migration_use_the_access_of_their_node(drivers, ceph, ac
     there.receive(GUEST, shared_pools=SHARED)
     here.migrate(MigrationSpec(UUID, there.abilities().landing, shared_pools=SHARED))
     assert "arrived.conf" in domain_of(there).XMLDesc(0)
+
+
+def test_uefi_variables_of_a_running_guest_reach_the_pool_without_a_control_plane(drivers, ceph, access):
+    def is_saved(content):
+        with suppress(FileNotFoundError):  # a newer copy has just replaced the listed one
+            return content in (volumes_of(there).saved_variables() or b"")
+
+    here, there = drivers
+    for driver in drivers:
+        put_firmware(ceph.packages, driver.folder.parent)
+    spec = replace(GUEST, memory_mb=96, boot=replace(put_disk_image(here), firmware=Firmware.UEFI))
+    with watching_variables(here):
+        here.create(spec)
+        wait_until(lambda: is_saved("BootOrder".encode("utf-16-le")), seconds=240, what="the firmware's own write")
+        mark_variables(volumes_of(here).folder, b"before the outage")
+        wait_until(lambda: is_saved(b"before the outage"), seconds=50, what="a later write")
+    domain_of(here).destroy()
+    mark_variables(volumes_of(here).folder, b"of an outdated domain")
+    assert not here._variables.copy_if_running(UUID)
+
+    there.receive(spec, shared_pools=SHARED)
+    there.create(replace(spec, reuses_disk=True, starts=False))
+
+    assert b"before the outage" in read_variables(volumes_of(there).folder)
+    there.delete(UUID, pools=spec.pools)
+    assert names_in(ceph, access) == []
 
 
 def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ceph_uris, access):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 from fleet.hypervisor.contract import (
@@ -31,6 +32,8 @@ from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables, travelling_variables
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
+from fleet.hypervisor.libvirt.boot.variable_copies import VariableCopies
+from fleet.hypervisor.libvirt.boot.variable_watch import VariableWatch
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.creation import GuestCreation
@@ -108,7 +111,7 @@ class LibvirtHypervisor(Hypervisor):
         self._hardware = GuestHardware(self._link, self._confinement)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
-        self._saving = TimeLimit(GUEST_SECONDS)
+        self._variables = VariableCopies(self._link, self._storage)
         self._measuring_room = TimeLimit(GUEST_SECONDS)
         self._access = DiskAccess(self._link, self._storage)
         self._data_disks = DataDisks(
@@ -410,6 +413,8 @@ class LibvirtHypervisor(Hypervisor):
         self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
         self._link.changed(uuid)
+        if not keep_disks:
+            self._variables.await_last_copy(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True), shared_listings(anew=True):
             self._copies.discard_copy(uuid)
             self._copies.abandon_fork(uuid, by_pool.keys())
@@ -422,16 +427,12 @@ class LibvirtHypervisor(Hypervisor):
         self._confinement.follow()
 
     def save_variables(self, uuid: str) -> None:
-        definition = self._link.on_domain(uuid, self._link.definition)
-        if definition is None or not definition.nvram or definition.domain.pool not in self.pools.names:
-            return
-        root = self._storage.volumes(uuid, definition.domain.pool)
-        with suppress(TimeoutError):  # it goes on in the background
-            if root.folder_is_in_pool:
-                if Path(definition.nvram).parent != root.folder:
-                    self._saving.run(partial(moved_variables.copy_changes, self._link, self._storage, definition))
-            elif root.pool not in self.pools.stalled() and self.pools.is_online(root.pool):
-                self._saving.run(partial(saved_variables.save_changes, root, Path(definition.nvram)))
+        self._variables.copy_own(uuid)
+
+    def watch_variables(self, stop: Event) -> None:
+        watch = VariableWatch(self._variables.files_of_running_guests, self._variables.copy_if_running)
+        self.watch(watch.domains_changed.set)
+        watch.run(stop)
 
     def has_local_variables(self, uuid: str, root_pool: str) -> bool:
         root = self._storage.volumes(uuid, root_pool)

@@ -22,14 +22,16 @@ _UNKNOWN_DIGEST: Final = "restored"
 def save(guest: Parts, content: bytes) -> None:
     digest = hashlib.sha256(content).hexdigest()[:16]
     present = guest.listed(anew=True)
-    newest = _newest(present)
-    if ROOT not in map(disk_of, present) or (newest is not None and newest.endswith(digest)):
+    if ROOT not in map(disk_of, present) or _is_newest(digest, present):
         return
     draft = f"{NVRAM}draft.{uuid4().hex}"
     write_packed(guest, draft, content)
     publish(guest, draft, present, digest)
-    if all(part.startswith(NVRAM) for part in guest.listed(anew=True)):  # a delete has overtaken this call
+    present = guest.listed(anew=True)
+    if all(part.startswith(NVRAM) for part in present):  # a delete has overtaken this call
         delete(guest)
+    elif not _is_newest(digest, present):  # the source of a migration can still be at its last copy
+        raise OSError(errno.EAGAIN, "another copy was written at the same time")
 
 
 def write_packed(guest: Parts, part: str, content: bytes) -> None:
@@ -57,6 +59,11 @@ def load(guest: Parts) -> bytes | None:
 
 def delete(guest: Parts) -> None:
     guest.remove(guest.listed(NVRAM, anew=True))
+
+
+def _is_newest(digest: str, parts: Iterable[str]) -> bool:
+    newest = _newest(parts)
+    return newest is not None and newest.endswith(digest)
 
 
 def _newest(parts: Iterable[str]) -> str | None:

@@ -26,7 +26,7 @@ def test_pool_is_asked_once_for_each_change(tmp_path):
 
 
 def test_second_write_in_one_clock_tick_is_saved(tmp_path, monkeypatch):
-    monkeypatch.setattr("fleet.hypervisor.libvirt.boot.saved_variables.time", Mock(time=lambda: 100))
+    monkeypatch.setattr("fleet.hypervisor.libvirt.boot.firmware.time", Mock(time=lambda: 100))
     root = Mock(folder=tmp_path)
     for content in (b"first", b"later"):
         write(tmp_path / VARIABLES, content, 100)

@@ -16,12 +16,21 @@ from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
+from fleet.model.progress import never
 from fleet.model.units import MIB
 from fleet.storage.home import VARIABLES
 from tests.hypervisor.conftest import LibvirtHost
-from tests.hypervisor.libvirt_driver import load_binding, marked_pool, move_root, open_driver, put_firmware
+from tests.hypervisor.libvirt_driver import (
+    load_binding,
+    marked_pool,
+    move_root,
+    open_driver,
+    put_firmware,
+    watching_variables,
+)
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -189,16 +198,33 @@ def test_variables_that_are_written_after_the_move_follow_at_the_next_start(driv
     assert read_variables(variables.parent).endswith(b"late")
 
 
-def test_variables_of_a_running_guest_are_kept_current_for_an_evacuation(driver, host_packages, tmp_path):
-    driver.create(uefi_guest(driver, host_packages, tmp_path))
-    move_root(driver, UUID, "bulk")
-    with (tmp_path / "guests" / UUID / VARIABLES).open("r+b") as variables:
-        variables.seek(-4, os.SEEK_END)
-        variables.write(b"late")
+@pytest.mark.usefixtures("qemu_img")
+def test_variables_are_kept_current_for_an_evacuation(driver, host_packages, tmp_path):
+    def write(mark):
+        with (tmp_path / "guests" / UUID / VARIABLES).open("r+b") as variables:
+            variables.seek(-len(mark), os.SEEK_END)
+            variables.write(mark)
+
+    def is_copied(mark):
+        return read_variables(tmp_path / "bulk" / UUID).endswith(mark)
+
+    def write_and_wait(mark):
+        write(mark)
+        wait_until(lambda: is_copied(mark), seconds=50, what="the copy")
+
+    with watching_variables(driver):
+        driver.create(uefi_guest(driver, host_packages, tmp_path))
+        move_root(driver, UUID, "bulk")
+        write_and_wait(b"after the move")
+        driver.copy_out(UUID, lambda _report: write_and_wait(b"during a snapshot"), never)
+        assert is_copied(b"during a snapshot")
+        driver.discard_copy(UUID)
+    driver.stop(UUID, force=True)
+    write(b"just before the stop")
 
     driver.save_variables(UUID)
 
-    assert read_variables(tmp_path / "bulk" / UUID).endswith(b"late")
+    assert is_copied(b"just before the stop")
 
 
 def test_running_guest_migrates_after_its_move(driver, libvirt_host, host_packages, tmp_path, request):

@@ -252,6 +252,19 @@ def test_variables_do_not_outlast_a_delete_that_overtakes_their_save(rig: Rig) -
     assert rig.ceph.directory == {}
 
 
+def test_save_that_loses_against_another_node_fails_so_that_it_is_repeated(rig: Rig) -> None:
+    def save_there() -> None:
+        rig.there.save_variables(b"older")
+        rig.there.save_variables(b"old")
+
+    rig.write_guest(b"oldest")
+    rig.ceph.before["import"] = save_there
+    with pytest.raises(OSError, match="at the same time"):
+        rig.here.save_variables(b"new")
+    rig.here.save_variables(b"new")
+    assert rig.there.saved_variables() == b"new"
+
+
 def test_concurrent_imports_leave_one_base(rig: Rig) -> None:
     rig.ceph.before["create"] = lambda: rig.other_guest.create(ROOT, 1, image=rig.image)
     rig.here.create(ROOT, 1, image=rig.image)

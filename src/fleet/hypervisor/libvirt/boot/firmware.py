@@ -16,6 +16,7 @@ fleet chooses the firmware and copies its template itself. libvirt would create 
 import hashlib
 import json
 import os
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -39,6 +40,7 @@ VARIABLES_MODE: Final = 0o644
 DESCRIPTOR_FOLDERS: Final = (Path("/usr/share/qemu/firmware"), Path("/etc/qemu/firmware"))
 PACKAGES: Final = {"x86_64": "ovmf", AARCH64: "qemu-efi-aarch64"}
 READS_MAX: Final = 10
+_CLOCK_TICK_SECONDS_MAX: Final = 1.0
 _SECURE_BOOT: Final = frozenset({"secure-boot", "enrolled-keys", "requires-smm"})
 
 
@@ -120,6 +122,18 @@ def read_variables(folder: Path) -> bytes | None:
                 if hashlib.file_digest(file, "sha256").digest() == hashlib.sha256(content).digest():
                     return content
     raise HypervisorError(Fault.REFUSED, "the guest keeps changing its UEFI variables", transient=True)
+
+
+def version_of(file: Path) -> str | None:
+    """Return a text that each later write changes. None: there is none, so only a reading can tell."""
+    try:
+        status = file.stat()
+    except OSError:
+        return None
+    # A second write within one tick of the file system's clock would leave the time as it is.
+    if abs(time.time() - status.st_mtime) <= _CLOCK_TICK_SECONDS_MAX:
+        return None
+    return f"{status.st_ino} {status.st_mtime_ns}"
 
 
 def write_variables(folder: Path, content: bytes, *, replace: bool = True) -> None:

@@ -5,10 +5,10 @@ libvirt cannot move them under a running guest, so QEMU keeps writing to the *ol
 | when                                     | the file beside the root disk | the old file                    |
 |------------------------------------------|-------------------------------|---------------------------------|
 | the switch; a fork or a snapshot         | is copied from the old file   | stays                           |
-| each report, while the guest runs        | likewise                      | stays                           |
+| a change (`variable_copies.py`)          | likewise                      | stays                           |
 | the next start; a stopped guest's move   | likewise, and is then defined | is deleted                      |
 | a migration                              | likewise, on the destination  | is deleted                      |
-| an evacuation; the old pool is offline   | is used as it is              | its later changes are lost      |
+| an evacuation; the old pool is offline   | is used as it is              | is ignored                      |
 """
 
 from contextlib import suppress
@@ -18,6 +18,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables, write_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.hypervisor.libvirt.xml.elements import remove
@@ -50,22 +51,39 @@ def follow_root(link: LibvirtConnection, storage: GuestStorage, uuid: str) -> No
         link.on_domain(uuid, follow, START_SECONDS, lane=Lane.GUEST)
 
 
-def copy_changes(link: LibvirtConnection, storage: GuestStorage, definition: ParsedDomain) -> None:
-    """Keep the file beside the root disk current, for an evacuation."""
+def copy_changes(link: LibvirtConnection, storage: GuestStorage, definition: ParsedDomain) -> bool:
+    """Keep the file beside the root disk current. False: a start, a restore or a migration may be using it."""
+    lib = link.libvirt
     guest = definition.domain
     old = _old_volumes(storage, definition)
-    if old is None or not storage.pools.is_online(guest.pool):
-        return
+    if old is None:
+        return False
     folder = storage.variables_folder(guest.uuid, guest.disks)
 
-    def copy(domain: Any) -> None:
-        # A start, a restore or the destination of a migration may use that file.
-        is_undisturbed = domain.isActive() and domain.jobInfo()[0] == link.libvirt.VIR_DOMAIN_JOB_NONE
-        if is_undisturbed and link.definition(domain).nvram == definition.nvram:
-            copy_to(definition, folder)
+    def copy_of_active(domain: Any) -> bool:
+        if not domain.isActive() or link.definition(domain).nvram != definition.nvram:
+            return False
+        job = domain.jobStats()
+        if job["type"] != lib.VIR_DOMAIN_JOB_NONE and job.get("operation") != lib.VIR_DOMAIN_JOB_OPERATION_BACKUP:
+            return False
+        copy_to(definition, folder)
+        return True
 
-    if read_variables(old.folder) != read_variables(folder):
-        link.on_domain(guest.uuid, copy, lane=Lane.JOB)
+    def copy_of_stopped(domain: Any) -> bool:
+        if domain.isActive() or link.definition(domain).nvram != definition.nvram:
+            return False
+        if GuestSwaps(link, storage, guest.uuid).unfinished([guest.pool]):
+            return False
+        storage.require_unlocked(guest.uuid, [guest.pool], ROOT)  # a migration may have ended a moment ago
+        copy_to(definition, folder)
+        return True
+
+    if read_variables(old.folder) == read_variables(folder):
+        return True
+    # The first lane keeps out a migration, and the second a start or a restore.
+    if link.on_domain(guest.uuid, lambda domain: domain.isActive()):
+        return bool(link.on_domain(guest.uuid, copy_of_active, lane=Lane.JOB))
+    return bool(link.on_domain(guest.uuid, copy_of_stopped, lane=Lane.GUEST))
 
 
 def copy_to(definition: ParsedDomain, folder: Path) -> None:

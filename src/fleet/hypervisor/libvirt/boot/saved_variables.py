@@ -4,7 +4,7 @@ QEMU uses a file on its node. The pool has a copy, for the node that takes the g
 
 | when                                           | what happens                                       |
 |------------------------------------------------|----------------------------------------------------|
-| the worker's report, if the file has changed   | `save_changes` copies the file to the pool         |
+| the file has changed (`variable_copies.py`)    | `save_changes` copies the file to the pool         |
 | a fork; a move of the root disk into the pool  | `save` does so at once                             |
 | a node defines the domain, or lacks the file   | `load` writes the file from the copy               |
 | a migration                                    | the file is sent ahead (`travelling_variables.py`) |
@@ -12,18 +12,16 @@ QEMU uses a file on its node. The pool has a copy, for the node that takes the g
 """
 
 import shutil
-import time
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.libvirt.boot.firmware import read_variables, write_variables
+from fleet.hypervisor.libvirt.boot.firmware import read_variables, version_of, write_variables
 from fleet.model.driver_errors import file_errors
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes
 
 _NOTE: Final = "nvram.saved"  # has the version of the file that the pool has, so an idle node never asks the pool
-_CLOCK_TICK_SECONDS_MAX: Final = 1.0
 
 
 def save(root: GuestVolumes) -> None:
@@ -40,16 +38,13 @@ def save_changes(root: GuestVolumes, file: Path) -> None:
     with file_errors("the guest's UEFI variables cannot be saved", transient=True):
         if not is_present(file):
             return
-        status = file.stat()
-        version = f"{status.st_ino} {status.st_mtime_ns}"
+        version = version_of(file)
         if is_present(note) and note.read_text() == version:
             return
-        # A second write within one tick of the file system's clock would leave the version as it is.
-        is_version_final = abs(time.time() - status.st_mtime) > _CLOCK_TICK_SECONDS_MAX
         content = read_variables(file.parent)
         if content is not None:
             root.save_variables(content)
-        if is_version_final:
+        if version is not None:
             note.write_text(version)
 
 

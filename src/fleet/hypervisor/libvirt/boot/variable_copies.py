@@ -1,0 +1,79 @@
+"""Keeps a guest's UEFI variables current in the pool of its root disk, while QEMU writes them elsewhere.
+
+A node can still have the domain of an evacuated guest, whose variables are outdated. So a copy needs a proof:
+
+| the guest    | belongs here because                          | its changes are copied                         |
+|--------------|-----------------------------------------------|------------------------------------------------|
+| runs         | an evacuation first fences or blocks its node | by `variable_watch.py`, with no control plane  |
+| does not run | the ledger has just said so                   | after the report that its stop or pause causes |
+"""
+
+import threading
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
+from fleet.hypervisor.libvirt.boot.variable_watch import WatchedFile
+from fleet.hypervisor.libvirt.connection import CALL_SECONDS, LibvirtConnection
+from fleet.hypervisor.libvirt.power import GUEST_SECONDS
+from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
+from fleet.storage.guests import GuestStorage
+from fleet.time_limit import TimeLimit
+
+
+class VariableCopies:
+    def __init__(self, link: LibvirtConnection, storage: GuestStorage) -> None:
+        self._link = link
+        self._storage = storage
+        self._limit = TimeLimit(GUEST_SECONDS)
+        self._locks: dict[str, threading.Lock] = {}  # by uuid; an older copy must not overtake a newer one
+
+    def files_of_running_guests(self) -> list[WatchedFile]:
+        running = partial(self._link.definitions, flags=self._link.libvirt.VIR_CONNECT_LIST_DOMAINS_RUNNING)
+        definitions = filter(self._needs_copies, self._link.call(running))
+        return [WatchedFile(one.domain.uuid, Path(one.nvram), one.domain.pool) for one in definitions]
+
+    def copy_if_running(self, uuid: str) -> bool:
+        """False: the pool may still lack a change. This blocks for as long as a storage hangs."""
+        return self._copy(uuid, must_run=True)
+
+    def copy_own(self, uuid: str) -> None:
+        """For a guest that the ledger has on this node."""
+        definition = self._link.on_domain(uuid, self._link.definition)
+        if definition is not None and self._needs_copies(definition):
+            with suppress(TimeoutError):  # it goes on in the background
+                self._limit.run(partial(self._copy, uuid, must_run=False))
+
+    def await_last_copy(self, uuid: str) -> None:
+        """For a delete, once the domain is gone: a copy that ends later would become a leftover."""
+        lock = self._locks.pop(uuid, None)
+        if lock is not None and lock.acquire(timeout=CALL_SECONDS):
+            lock.release()
+
+    def _copy(self, uuid: str, *, must_run: bool) -> bool:
+        def read(domain: Any) -> ParsedDomain | None:
+            if must_run and domain.state()[0] != self._link.libvirt.VIR_DOMAIN_RUNNING:
+                return None
+            return self._link.definition(domain)
+
+        pools = self._storage.pools
+        with self._locks.setdefault(uuid, threading.Lock()):
+            definition = self._link.on_domain(uuid, read)
+            if definition is None or not self._needs_copies(definition):
+                return False
+            root = self._storage.volumes(uuid, definition.domain.pool)
+            if root.pool in pools.stalled() or not pools.is_online(root.pool):
+                return False
+            if root.folder_is_in_pool:
+                return moved_variables.copy_changes(self._link, self._storage, definition)
+            saved_variables.save_changes(root, Path(definition.nvram))
+            return True
+
+    def _needs_copies(self, definition: ParsedDomain) -> bool:
+        guest = definition.domain
+        if not definition.nvram or not guest.owned or guest.adopted or guest.pool not in self._storage.pools.names:
+            return False
+        root = self._storage.volumes(guest.uuid, guest.pool)
+        return not root.folder_is_in_pool or Path(definition.nvram).parent != root.folder
