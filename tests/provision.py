@@ -11,8 +11,8 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -20,6 +20,9 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
+
+from fleet.trial.embedded_hosts.apt import Apt, output
+from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 
 ROOT = Path(__file__).resolve().parent.parent
 UNPACKED = ROOT / ".servers"
@@ -377,23 +380,22 @@ def _apt_install(packages: list[str]) -> str:
 
 def _apt_unpack(packages: list[str]) -> str:
     """Download and unpack the packages and their missing dependencies. Needs no root."""
-    state = UNPACKED / "apt"
-    for folder in (state / "lists/partial", state / "archives/partial"):
-        folder.mkdir(parents=True, exist_ok=True)
-    options = [
-        "-o", f"Dir::State::lists={state}/lists",
-        "-o", f"Dir::Cache={state}",
-        "-o", f"Dir::Cache::archives={state}/archives",
-        "-o", "Debug::NoLocking=1",
-        "-o", "APT::Sandbox::User=",
-    ]  # fmt: skip
-    problem = _apt(*options, "update", "-qq") or _apt(
-        *options, "install", "-qq", "-y", "--no-install-recommends", "--download-only", *packages
-    )
-    for archive in sorted((state / "archives").glob("*.deb")):
-        problem = problem or _run(["dpkg", "-x", str(archive), str(UNPACKED / "root")])
-    shutil.rmtree(state, ignore_errors=True)
-    return problem
+    UNPACKED.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=UNPACKED) as name:
+        folder = Path(name)
+        apt = Apt(folder / "apt")
+        problems = []
+        try:
+            apt.update()
+        except CannotRunHosts as error:  # the broken source may be one that these packages do not need
+            problems.append(str(error))
+        try:
+            apt.download(apt.would_install(*packages), folder)
+            for archive in sorted(folder.glob("*.deb")):
+                output(["dpkg-deb", "-x", str(archive), str(UNPACKED / "root")], APT_SECONDS_MAX)
+        except CannotRunHosts as error:
+            return "; ".join([*problems, str(error)])
+    return ""
 
 
 def _apt(*arguments: str) -> str:
@@ -409,23 +411,11 @@ def _apt(*arguments: str) -> str:
 
 def _run(command: list[str]) -> str:
     """Return "" on success, else the end of the output."""
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C"}
     try:
-        done = subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=APT_SECONDS_MAX,
-            env=environment,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return f"{command[0]}: {error}"
-    if done.returncode == 0:
-        return ""
-    output_lines = [line for line in (done.stderr or done.stdout).splitlines() if line.strip()]
-    return f"{command[0]} ended with {done.returncode}: {' / '.join(output_lines[-3:])}"
+        output(command, APT_SECONDS_MAX)
+    except (OSError, CannotRunHosts) as error:
+        return str(error)
+    return ""
 
 
 @contextlib.contextmanager
