@@ -12,7 +12,7 @@ let count = 0;
 
 async function namesOf(source) {
   if (Array.isArray(source)) return source;
-  const { items } = await get(source, { limit: SUGGESTIONS_MAX }).catch(() => ({ items: [] }));
+  const { items } = await get(source, { limit: SUGGESTIONS_MAX });
   return items.map((item) => item.name);
 }
 
@@ -70,14 +70,22 @@ export class Field {
 
   async #fillChoices(source) {
     this.input.ariaBusy = true;
-    this.#offer(await namesOf(source));
+    const [placeholder] = this.input.options;
+    try {
+      this.#offer(await namesOf(source));
+      if (this.input.length === 1) placeholder.text = "None is available";
+    } catch {
+      placeholder.text = "Not loaded; reload the page";
+    }
     this.input.ariaBusy = null;
-    if (this.input.length === 1) this.input.options[0].text = "None is available";
   }
 
   #suggestions(id, source) {
     const list = el("datalist", { id });
-    const fill = async () => list.append(...(await namesOf(source)).map((name) => new Option(name)));
+    const fill = async () => {
+      const names = await namesOf(source).catch(() => []);
+      list.append(...names.map((name) => new Option(name)));
+    };
     this.input.addEventListener("focus", fill, { once: true });
     return list;
   }

@@ -86,10 +86,11 @@ export function nodeUsage(node) {
     instances: metrics.instances_active,
   };
   const bar = ([name, label]) => usage(label, name, capacity.used[name], capacity.limit[name], measured[name]);
+  const realSizes = overcommitted(node);
   return [
     until && el("p.bad", `Creates fail here. The node ranks last until ${new Date(until).toLocaleTimeString()}.`),
     Object.entries({ ...RESOURCES, instances: "Instances" }).map(bar),
-    overcommitted(node) && el("small", `The limits include overcommit: the host has ${overcommitted(node)}.`),
+    realSizes && el("small", `The limits include overcommit: the host has ${realSizes}.`),
     resourceBars(node),
   ];
 }
