@@ -139,7 +139,8 @@ class _Bridge:
                     break
             else:
                 self._show(message)
-                is_silent = is_silent and not isinstance(message, bytes)
+                if isinstance(message, bytes):
+                    is_silent = False
                 busy_at = time.monotonic()
         self._outcome.put(None)
 

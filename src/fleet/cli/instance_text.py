@@ -97,8 +97,8 @@ def print_keyless_login(cli: CliContext, instance: Mapping[str, Any], *, is_boot
     if instance["state"] == "running" and instance.get("machine"):
         full_name = qualified(instance["namespace"], instance["name"])
         attach = f"fleet instance console {full_name} --attach"
-        booting = "The guest is booting. " if is_booting else ""
-        cli.output.text(f"\n{booting}It was given no SSH key; its serial console: {attach}")
+        subject = "The guest is booting. It" if is_booting else "The guest"
+        cli.output.text(f"\n{subject} was given no SSH key; its serial console: {attach}")
 
 
 def warn_if_moved_to_simulated(cli: CliContext, instance: Mapping[str, Any], first_node: str | None) -> None:

@@ -84,7 +84,8 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
     errors = []
     for key, value in section.items():
         if key not in KEYS[prefix]:
-            errors.append(f"{prefix}{key}: {_advice(str(key), prefix) or f'unknown; known: {known}'}")
+            advice = _advice(str(key), prefix) or f"unknown; known: {known}"
+            errors.append(f"{prefix}{key}: {advice}")
         elif f"{key}." in KEYS:
             fields, more = to_body({} if value is None else value, f"{key}.")
             body |= fields if key == "resources" else {key: fields}
