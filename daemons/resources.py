@@ -11,6 +11,7 @@ from threading import Thread
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
+from fleet.agent.arrivals import ArrivalWatch
 from fleet.agent.departures import DepartureWatch
 from fleet.agent.drivers import (
     LIBVIRT,
@@ -42,8 +43,11 @@ def options(parser: argparse.ArgumentParser) -> None:
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     measurer: Measurer = daemon.prepared
-    if isinstance(measurer, RealNode) and measurer.is_hypervisor and not daemon.once:  # it needs no control plane
+    if isinstance(measurer, RealNode) and measurer.is_hypervisor and not daemon.once:  # these need no control plane
         Thread(target=PanicWatch(measurer.hypervisor).run, args=(daemon.stop,), name="panics", daemon=True).start()
+        if lockless_pools(settings):
+            arrivals = ArrivalWatch(measurer.hypervisor)
+            Thread(target=arrivals.run, args=(daemon.stop,), name="arrivals", daemon=True).start()
     if settings.database_url:
         if not daemon.options.simulated:
             log_how_to_switch()

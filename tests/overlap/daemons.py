@@ -190,7 +190,7 @@ class Node:
         )
         comparison = Comparison(self._control, lambda _: self._driver, lambda: [self.node_id])
         self._rounds = {
-            "watcher": GuestWatcher(self._control, self.name, self._driver).poll,
+            "watcher": GuestWatcher(self._control, self.name, self._driver, clock).poll,
             "comparison": lambda: comparison.compare([self.node_id]),
             "idleness": IdleWatcher(self.worker, lambda: [self.node_id], clock).poll,
             "sampler": self.sample,

@@ -30,6 +30,7 @@ class Guest:
     adopted: bool = False
     saved_spec: DomainSpec | None = None  # the definition in its saved memory, which a restore brings back
     is_carrier: bool = False  # its process exists only for the move of a stopped guest
+    awaits_release: bool = False  # a full pool had paused it before its migration
     detached: frozenset[str] = frozenset()  # the data disks that its process lacks
     asked_for: frozenset[str] = frozenset()  # those that it was asked to release
     holds_disks: bool = False  # it does not react to that yet

@@ -100,6 +100,11 @@ class HostMigrations(HostDisks):
                 raise failure or refused("the migration failed")
             self.poll("migrating")
 
+    def release_hold(self, uuid):
+        if uuid in self.guests and self.guests[uuid].awaits_release:
+            self.guests[uuid].awaits_release = False
+            self.resume(uuid)
+
     def _is_throttling(self, uuid: str) -> bool:
         transfer = self.transfers.get(uuid)
         return transfer is not None and transfer.original.is_busy and transfer.original.state is DomainState.RUNNING
@@ -142,6 +147,7 @@ class HostMigrations(HostDisks):
                 raise refused("the source and the target of the copy have different sizes")
         copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         copy.spec = replace(copy.spec, hardware=arriving)
+        copy.awaits_release = original.describe().paused_by is PauseReason.IO_ERROR
         destination.guests[spec.uuid] = copy
         copied = [disk for disk in original.spec.disks if disk.pool not in spec.shared_pools]
         for disk in copied:

@@ -12,7 +12,7 @@ from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import DEFAULT_GRACE, Abilities, ConsolePart, DomainSpec, GuestInfo
 from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
+from fleet.model.domain import DomainState, MigrationEndpoint, PauseReason, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.features import Feature
 from fleet.model.hardware import HardwareOffer
@@ -276,6 +276,13 @@ class Host(HostCopies, HostMigrations):
     def resume(self, uuid):
         if uuid in self.guests and self.guests[uuid].describe().paused_by:
             self.start(uuid)
+
+    def has_room_again(self, uuid):
+        return uuid in self.guests and self.guests[uuid].describe().paused_by is PauseReason.IO_ERROR
+
+    def resume_after_full_pool(self, uuid):
+        if self.has_room_again(uuid) and uuid not in self.transfers and self.guests[uuid].mirror_key is None:
+            self.resume(uuid)
 
     def end_panic(self, uuid, *, resume):
         guest = self.guests.get(uuid)

@@ -30,7 +30,7 @@ def seeds():
 def test_random_steps_break_no_invariant(record_property):
     count = 0
     steps = 0
-    missed = set(STEPS) - {"begin"}  # it is recorded as `run`
+    missed = set(STEPS) - {"begin", "watch_panics"}  # the first is recorded as `run`; only scripts have the second
     failed = {}
     for seed in seeds():
         run = explore(seed, theme_of(seed))

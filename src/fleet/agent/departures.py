@@ -4,43 +4,34 @@ libvirt completes a migration without the worker. A guest whose disks have no lo
 reports that the domain has gone (`hypervisor/libvirt/guest/arrival.py`).
 """
 
-from contextlib import suppress
-from threading import Event
-from typing import Final
+from collections.abc import Sequence
 
+from fleet.agent.domain_watch import DomainWatch
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domain import Domain
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import departures
 from fleet.telemetry import get_logger, logged_errors
 
-LOOK_SECONDS: Final = 5.0
-
 _log = get_logger(__name__)
 
 
-class DepartureWatch:
+class DepartureWatch(DomainWatch):
+    look_seconds = 5.0
+
     def __init__(self, control: ControlPlane, driver: Hypervisor) -> None:
+        super().__init__(driver)
         self._control = control
-        self._driver = driver
-        self._domain_set: frozenset[str] = frozenset()
         self._present: set[str] = set()
         self._unreported: set[str] = set()
 
-    def run(self, stop: Event) -> None:
-        while not stop.wait(LOOK_SECONDS):
-            # The node's sample reports a libvirt that does not answer.
-            with logged_errors(_log, "guests.unknown", "guests.broke"), suppress(HypervisorError):
-                self.look()
+    def _select(self, domains: Sequence[Domain]) -> None:
+        # The move of a disk to another pool causes no new selection, so all guests count.
+        present = {domain.uuid for domain in domains}
+        self._unreported |= self._present - present
+        self._present = present
 
-    def look(self) -> None:
-        domain_set = self._driver.domain_set()  # it is cached, so an idle node makes no call to libvirt
-        if domain_set != self._domain_set:
-            # A disk can move to another pool without a change of that set, so all guests count.
-            present = {domain.uuid for domain in self._driver.domains() if domain.owned}
-            self._unreported |= self._present - present
-            self._present = present
-            self._domain_set = domain_set
+    def _act(self) -> None:
         for uuid in sorted(self._unreported):
             with logged_errors(_log, "departure.not_reported", instance_id=uuid):
                 self._report(uuid)

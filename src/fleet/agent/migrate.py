@@ -9,7 +9,6 @@ from contextlib import suppress
 
 from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.agent.release_watch import UNREACHABLE, ReleaseWatch
 from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
@@ -105,13 +104,6 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(migrate.abort, why))
     attempt.worker.free_slot()  # a copy can take hours, and has its own limit
     attempt.fault("worker_before_hypervisor_migrate")
-    watch = ReleaseWatch(attempt)
-
-    def cancelled() -> bool:
-        if is_offline or job.landing is None or attempt.cancelled():
-            return True
-        return _arrives_held(attempt, job) and watch.must_give_up()
-
     # The driver is called even without a destination, because the guest may have left in an earlier attempt.
     spec = MigrationSpec(
         attempt.instance_uuid,
@@ -120,7 +112,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         pools=frozenset(attempt.leased.pools),
         shared_pools=job.shared_pools,
         progress=attempt.progress,
-        cancelled=cancelled,
+        cancelled=lambda: is_offline or job.landing is None or attempt.cancelled(),
         uefi_code=job.uefi_code,
         hardware=job.hardware,
         is_offline=is_offline,
@@ -138,7 +130,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     except HypervisorError as error:
         if error.transient:  # retried without limit: only this node knows whether the guest is still here
             return attempt.retry(error.detail)
-        return _not_sent(attempt, job, refused(UNREACHABLE) if watch.has_failed else error)
+        return _not_sent(attempt, job, error)
     attempt.fault("worker_after_hypervisor_migrate")
     if _arrives_held(attempt, job):
         with logged_errors(_log, "guest.not_resumed", instance_id=attempt.instance_uuid):  # `_settle` repeats it
@@ -150,15 +142,18 @@ def _arrives_held(attempt: OperationAttempt, job: MigrationJob) -> bool:
     return job.running and not attempt.worker.lockless_pools.isdisjoint(attempt.leased.pools)
 
 
-def _boot_anew(attempt: OperationAttempt, job: MigrationJob) -> None:
-    """The source may have run the guest again after the copy, so the memory of a held guest may not fit its disks."""
+def _resume_or_boot(attempt: OperationAttempt, job: MigrationJob) -> None:
+    """A source without a receipt may have run the guest after the copy, so the held memory may not fit the disks."""
     uuid = attempt.instance_uuid
+    if not job.is_urgent:
+        attempt.require_storage()
+        with logged_errors(_log, "guest.not_resumed", instance_id=uuid):
+            attempt.driver.release_on_receipt(uuid)
     if attempt.driver.is_held(uuid):
         attempt.driver.stop(uuid, force=True)
     domain = attempt.domain()
     if job.is_urgent or domain is None or domain.state is not DomainState.SHUT_OFF:
         return
-    attempt.require_storage()
     attempt.require_sole_writer(attempt.leased.pools)
     attempt.driver.start(uuid, attempt.progress)
 
@@ -190,8 +185,8 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     uuid = attempt.instance_uuid
     try:
         if _arrives_held(attempt, job) and migrate.UNCONFIRMED in attempt.leased.params:
-            _boot_anew(attempt, job)
-        elif job.running and attempt.leased.pools:
+            _resume_or_boot(attempt, job)
+        elif job.running:
             driver.release_hold(uuid)
     except HypervisorError as error:
         if attempt.may_retry and not job.is_urgent:

@@ -12,20 +12,16 @@ The policy is read from the domain's record, so that a guest can also continue w
 While the worker is down, `sf-resources` lets it continue (`PanicWatch`).
 """
 
-from contextlib import suppress
-from threading import Event
-from typing import Final
+from collections.abc import Sequence
 
+from fleet.agent.domain_watch import DomainWatch
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain, DomainState, StopCause
-from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.telemetry import get_logger, logged_errors
-
-LOOK_SECONDS: Final = 20.0
 
 _log = get_logger(__name__)
 
@@ -49,38 +45,35 @@ def handle(control: ControlPlane, driver: Hypervisor, guest: Guest, domain: Doma
 
 def resume_unreported(driver: Hypervisor) -> None:
     """Let the guests without a policy continue although the control plane does not answer."""
-    for uuid in _halted(driver):
+    for uuid in _halted(driver.domains()):
         _resume(driver, uuid)
 
 
-class PanicWatch:
+class PanicWatch(DomainWatch):
     """Resumes a guest that is halted at two looks in a row. A worker that runs comes first, and reports the panic."""
 
+    look_seconds = 20.0
+
     def __init__(self, driver: Hypervisor) -> None:
-        self._driver = driver
-        self._domain_set: frozenset[str] = frozenset()
+        super().__init__(driver)
         self._halted: set[str] = set()
+        self._halted_before: set[str] = set()
 
-    def run(self, stop: Event) -> None:
-        while not stop.wait(LOOK_SECONDS):
-            # The node's sample reports a libvirt that does not answer.
-            with logged_errors(_log, "guests.unknown", "guests.broke"), suppress(HypervisorError):
-                self.look()
+    def _select(self, domains: Sequence[Domain]) -> None:
+        self._halted = _halted(domains)
 
-    def look(self) -> None:
-        domain_set = self._driver.domain_set()  # it is cached, so an idle node makes no call to libvirt
-        if domain_set == self._domain_set and not self._halted:
-            return
-        halted = _halted(self._driver)
-        for uuid in halted & self._halted:
+    def _act(self) -> None:
+        overdue = self._halted & self._halted_before
+        if overdue:
+            self._select(self._driver.domains())  # a guest may have got a policy
+        for uuid in overdue & self._halted:
             _resume(self._driver, uuid)
-        self._domain_set = domain_set
-        self._halted = halted
+        self._halted_before = self._halted
 
 
-def _halted(driver: Hypervisor) -> set[str]:
+def _halted(domains: Sequence[Domain]) -> set[str]:
     """Return the panicked guests that have no policy."""
-    crashed = (domain for domain in driver.domains() if domain.state is DomainState.CRASHED)
+    crashed = (domain for domain in domains if domain.state is DomainState.CRASHED)
     return {domain.uuid for domain in crashed if domain.owned and not domain.adopted and not domain.restarts}
 
 

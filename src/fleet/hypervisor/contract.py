@@ -475,7 +475,11 @@ class Hypervisor(Protocol):
         return False
 
     def release_hold(self, uuid: str) -> None:
-        """Resume a held guest. Its source must have reported that the domain has left."""
+        """Resume a guest that has arrived held, or paused by a full pool. Its source must be known not to run it."""
+        return
+
+    def release_on_receipt(self, uuid: str) -> None:
+        """Resume a held guest if its source has recorded in their pool that it has left. This is safe at any time."""
         return
 
     def needs_image(self, spec: DomainSpec) -> bool:

@@ -90,6 +90,15 @@ class Markers:
         else:
             self._set(_COPY)
 
+    def add_receipt(self, destination: str, key: str) -> None:
+        """Tell the destination that the guest has left with the copy `key`. The receipt goes with its marker."""
+        with file_errors("the migration's receipt cannot be written"):
+            self.volumes.label_marker(_marker(_SHARED, destination), key)
+
+    def has_receipt(self, key: str) -> bool:
+        with file_errors("the migration's receipt cannot be read"):
+            return self.volumes.marker_has_label(_marker(_SHARED, self.node), key)
+
     @property
     def _setting(self) -> str:
         pool = self.volumes.pool

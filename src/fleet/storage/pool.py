@@ -337,6 +337,13 @@ class GuestVolumes(ABC):
     def set_marker(self, marker: str | None) -> None:
         """Replace all markers by this marker, if any."""
 
+    def label_marker(self, marker: str, label: str) -> None:
+        """A missing marker stays missing. A pool that `refuses_second_writer` needs no labels."""
+        raise NotImplementedError
+
+    def marker_has_label(self, marker: str, label: str) -> bool:
+        return False
+
     @contextmanager
     def setting_marker(self, marker: str) -> Iterator[None]:
         """`set_marker`. If the guest has nothing in the pool yet, it may run beside the block."""

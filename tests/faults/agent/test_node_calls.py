@@ -121,7 +121,7 @@ def test_migration_needs_both_nodes(rig: Rig) -> None:
             destination,
             [
                 *skips,
-                (migrate.ping_destination,),
+                (migrate.release_hold,),
                 (migrate.sent,),
                 (migrate.source_restarted, ""),
                 (sleep.restored, None),

@@ -1,9 +1,14 @@
 """A real guest writes numbered blocks to two disks, while real daemons take them into Ceph and work on them there."""
 
+import os
+import signal
+from contextlib import ExitStack
+
 import pytest
 
 from fleet.model.units import GIB
-from tests.libvirt_node import joined_node, libvirt_node
+from tests.libvirt_node import NODE, WORK_SECONDS_MAX, joined_node, libvirt_node
+from tests.servers import wait_until
 from tests.support.numbered_blocks import NumberedBlocks
 from tests.support.ssh_guest import SshGuest, new_key
 
@@ -14,18 +19,19 @@ DEVICES = "/dev/vda /dev/disk/by-id/virtio-data"
 
 
 @pytest.fixture
-def node(ceph):
+def nodes(ceph):
     with (
         libvirt_node(ceph.packages, ceph=ceph, settings=SETTINGS) as first,
-        joined_node(first.plane, ceph.packages, first.host.state.with_name("host-b"), SETTINGS, ceph=ceph),
+        joined_node(first.plane, ceph.packages, first.host.state.with_name("host-b"), SETTINGS, ceph=ceph) as second,
     ):
         files = {"path": str(ceph.packages / "vmlinuz"), "initrd_path": str(ceph.packages / "initramfs")}
         first.caller.request("POST", "/images", {"name": "tiny", **files})
         first.caller.request("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": 0})  # it is this machine's
-        yield first
+        yield first, second
 
 
-def test_guest_misses_no_block(node, ceph, hosts_folder):
+def test_guest_misses_no_block(nodes, ceph, hosts_folder):
+    node = nodes[0]
     instances = node.caller.instances
     key = new_key(hosts_folder)
 
@@ -70,3 +76,32 @@ def test_guest_misses_no_block(node, ceph, hosts_folder):
     for deleted in [instances.delete(name) for name in ("db", "twin")]:
         node.finish(deleted.raw)
     assert "fleet-numbered." not in ceph.run("rbd", "ls", "vms")
+
+
+def test_migrated_guest_resumes_without_the_api_and_the_worker_of_its_destination(nodes):
+    def virsh(node, command, *arguments):
+        return node.host.run(["virsh", command, uuid, *arguments]).stdout.strip()
+
+    caller = nodes[0].caller
+    sizes = {"cpus": 1, "memory_mb": 128, "disk_gb": 1}
+    created = caller.instances.create("db", image="tiny", pool="vms", **sizes).wait()
+    uuid = created.uuid
+    source, destination = nodes if created.node == NODE else reversed(nodes)
+    wait_until(lambda: "db:~# " in source.console_log("db"), seconds=WORK_SECONDS_MAX, what="the prompt")
+    virsh(source, "migrate-setspeed", "1")
+    migration = caller.instances.migrate("db")
+    wait_until(lambda: "Memory processed" in virsh(source, "domjobinfo"), seconds=WORK_SECONDS_MAX, what="the copy")
+    process = virsh(destination, "domid")
+
+    with ExitStack() as outage:
+        api = source.plane.processes.children["sf-api"].pid
+        for pid in (-api, destination.host.pids()["sf-worker"]):
+            os.kill(pid, signal.SIGSTOP)
+            outage.callback(os.kill, pid, signal.SIGCONT)
+        assert virsh(destination, "domstate") == "paused"
+        virsh(source, "migrate-setspeed", "1000")
+        wait_until(lambda: virsh(destination, "domstate") == "running", seconds=60, what="the guest resumes")
+
+    assert migration.wait().node != created.node
+    assert virsh(destination, "domid") == process
+    source.finish(caller.instances.delete("db").raw)

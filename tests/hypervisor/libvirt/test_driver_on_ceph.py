@@ -4,12 +4,15 @@ import secrets
 import shutil
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, replace
+from functools import partial
+from queue import Queue
 
 import pytest
 
 from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, DomainSpec, MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.guest import arrival
 from fleet.ledger.records import images
 from fleet.model.disks import ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError
@@ -23,6 +26,7 @@ from fleet.model.units import GIB, MIB
 from fleet.services.operations.delete import delete_instance
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.home import VARIABLES
+from fleet.storage.markers import Markers
 from fleet.storage.rbd.forks import RbdClone
 from tests.faults.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.hypervisor import libvirt_rig
@@ -251,9 +255,48 @@ def test_migrated_guest_runs_only_on_the_word_of_its_source(drivers):
     there.resume(UUID)
 
     process = send(there, here)
+    with pytest.raises(HypervisorError, match="still paused from its last migration"):
+        send(here, there)
     here.start(UUID)
     assert here.domains()[0].state == "running"
     assert domain_of(here).ID() != process
+
+
+def test_receipt_releases_only_its_own_copy(drivers, monkeypatch):
+    def send(source, destination):
+        """Return the write of the receipt, which is held back."""
+        destination.receive(GUEST, shared_pools=SHARED)
+        source.migrate(MigrationSpec(UUID, destination.abilities().landing, shared_pools=SHARED))
+        return writes.get(timeout=60)
+
+    def overtaken_read(markers, key):
+        found = has_receipt(markers, key)
+        there.release_hold(UUID)
+        send(there, here)
+        here.release_hold(UUID)
+        writes.put(send(here, there))
+        return found
+
+    writes = Queue()
+    write_receipt = arrival.write_receipt
+    has_receipt = Markers.has_receipt
+    monkeypatch.setattr(arrival, "write_receipt", lambda *given: writes.put(partial(write_receipt, *given)))
+    here, there = drivers
+    here.create(GUEST)
+    write_first = send(here, there)
+    write_first()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Markers, "has_receipt", overtaken_read)
+        there.release_on_receipt(UUID)
+    write_first()
+    there.release_on_receipt(UUID)
+    assert there.is_held(UUID)
+
+    write_last = writes.get_nowait()
+    write_last()
+    there.release_on_receipt(UUID)
+    assert there.domains()[0].state == "running"
 
 
 @pytest.mark.soak

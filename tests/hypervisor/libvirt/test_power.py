@@ -10,6 +10,7 @@ import pytest
 from fleet.agent.panics import PanicWatch
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.guest.pause import paused
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.progress import never, no_progress
@@ -42,6 +43,10 @@ def test_panicked_guest_can_reboot_by_itself_or_be_started_anew(nodes, tiny_imag
     watch = PanicWatch(driver)
     watch.look()
     assert node.states() == {UUID: DomainState.CRASHED}  # a worker gets the time to report it
+    libvirt, _ = import_libvirt()
+    with paused(libvirt, libvirt.open(node.host.uri).lookupByUUIDString(UUID)):  # as for the switch of a disk
+        watch.look()
+        assert node.states() == {UUID: DomainState.CRASHED}
     watch.look()
     wait_until(lambda: driver.has_rebooted(UUID), seconds=SECONDS_MAX, what="the guest reboots")
     await_state(node, DomainState.CRASHED)
@@ -66,6 +71,7 @@ def test_paused_guest_stays_paused_through_a_copy_and_a_migration(nodes, monkeyp
     a.driver.copy_disk(uuid, replace(EMPTY, uuid=COPY), no_progress, never)
     b.driver.receive(EMPTY)
     a.driver.migrate(MigrationSpec(uuid, b.endpoint))
+    b.driver.release_hold(uuid)
 
     assert [(domain.state, domain.paused_by) for domain in b.driver.domains()] == [
         (DomainState.PAUSED, PauseReason.USER)

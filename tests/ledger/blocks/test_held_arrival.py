@@ -1,17 +1,15 @@
 """A guest whose disks have no lock arrives paused (`hypervisor/libvirt/guest/arrival.py`)."""
 
 from dataclasses import replace
-from itertools import chain, count, repeat
 from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent import release_watch
 from fleet.agent.departures import DepartureWatch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
-from fleet.model.errors import ApiUnavailable, QueueUnavailable, WorkerSilent
+from fleet.model.errors import WorkerSilent
 from fleet.services.operations import departures
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.recovery.lost_node import give_up
@@ -115,35 +113,22 @@ def test_only_the_source_of_the_present_copy_can_report_a_departure(site, releas
     release_hold.assert_not_called()
 
 
-def ping_results(site, monkeypatch, results):
-    """Let the destination's answers have these results, during a copy of three polls."""
-
-    def slow_copy(driver, spec):
-        spec.cancelled()
-        spec.cancelled()
-        copy(driver, spec)
-
-    copy = SimulatedHypervisor.migrate
-    monkeypatch.setattr(SimulatedHypervisor, "migrate", slow_copy)
-    monkeypatch.setattr("tests.support.block_setup.answer_question", Mock(side_effect=chain(results, repeat({}))))
-    site.workers["a"] = replace(site.workers["a"], monotonic=count().__next__, sleep=Mock())
-
-
-@pytest.mark.parametrize("outage", [ApiUnavailable, QueueUnavailable, WorkerSilent])
-def test_guest_stays_if_its_destination_could_not_resume_it(site, monkeypatch, outage):
-    [migration] = operations.unfinished(site.db, site.uuid)
-    ping_results(site, monkeypatch, chain([{}], repeat(outage("it is down"))))
+def test_guest_of_a_dead_source_keeps_its_memory_if_there_is_a_receipt(site, release_hold, monkeypatch):
+    [domain] = site.drivers["a"].domains()
+    end_copy_without_worker(site)
+    stop = Mock()
+    monkeypatch.setattr(SimulatedHypervisor, "stop", stop)
+    monkeypatch.setattr(SimulatedHypervisor, "release_on_receipt", lambda driver, _uuid: driver.put(domain))
+    site.evacuate("a")
 
     site.work()
 
-    assert site.runs_on() == {"a"}
-    ended = operations.get(site.db, migration.uuid)
-    assert (ended.state, ended.error) == ("failed", release_watch.UNREACHABLE)
+    assert (site.runs_on(), site.instance().node) == ({"b"}, "b")
+    stop.assert_not_called()
 
 
-def test_migration_outlasts_a_restart_before_the_copy_and_one_lost_ping(site, monkeypatch):
-    silent = WorkerSilent("it restarts")
-    ping_results(site, monkeypatch, [*[silent] * 6, {}, silent])
+def test_copy_needs_no_answer_from_the_worker_of_its_destination(site, monkeypatch):
+    monkeypatch.setattr("tests.support.block_setup.answer_question", Mock(side_effect=WorkerSilent("it is slow")))
 
     site.work()
 

@@ -1,5 +1,6 @@
 """What workers, hosts and guests do, and how they fail."""
 
+from fleet.agent.panics import PanicWatch
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.update import InstanceUpdate
 from fleet.services.operations.update import update_instance
@@ -94,7 +95,7 @@ def dirty_memory(world, name):
 
 @step(1.5, choices.guests, one_of("pause", "pause", "crash", "panic"))
 def halt(world, name, how):
-    """An operator suspends the guest with virsh, its process dies, or its kernel panics."""
+    """An operator suspends the guest with virsh, its process dies, its kernel panics, or a write finds no room."""
     uuid = instance_named(world, name).uuid
     hosts = [node.host for node in world.nodes.values() if uuid in node.host.guests]
     require(not any(uuid in host.transfers for host in hosts))
@@ -106,6 +107,9 @@ def halt(world, name, how):
     elif how == "panic":
         require(not guest.adopted)
         guest.state = DomainState.CRASHED
+    elif how == "no-room":
+        guest.state = DomainState.PAUSED
+        guest.paused_by = PauseReason.IO_ERROR
     else:
         guest.state = DomainState.PAUSED
         guest.paused_by = PauseReason.USER
@@ -161,3 +165,11 @@ def power_on(world, name, unheard=""):
     node.start_worker()
     if not unheard:
         node.sample()
+
+
+@step(0, choices.nodes_with_worker)
+def watch_panics(world, name):
+    """The node's `sf-resources` looks twice, and so resumes its panicked guests."""
+    watch = PanicWatch(node_named(world, name).host)
+    watch.look()
+    watch.look()

@@ -27,10 +27,10 @@ def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
     driver.end_panic.side_effect = lambda _uuid, resume: stop.set()
     daemon = Mock(prepared=Mock(RealNode, hypervisor=driver, is_hypervisor=True), once=False, stop=stop)
     daemon.wait_for.side_effect = wait_in_vain
-    monkeypatch.setattr(panics, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(panics.PanicWatch, "look_seconds", 0.01)
     monkeypatch.setattr(resources, "NodeApiClient", Mock())
 
-    resources.serve(Mock(database_url=""), daemon)
+    resources.serve(Mock(database_url="", node_storage_pools={}), daemon)
 
     driver.end_panic.assert_called_once_with("plain", resume=True)
 
@@ -38,7 +38,7 @@ def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
 def test_node_with_rbd_watches_for_departures(monkeypatch):
     watching = Event()
     daemon = Mock(prepared=Mock(RealNode, hypervisor=Mock(), is_hypervisor=True), once=False)
-    for name in ("NodeApiClient", "Resources", "PanicWatch"):
+    for name in ("NodeApiClient", "Resources", "PanicWatch", "ArrivalWatch"):
         monkeypatch.setattr(resources, name, Mock())
     monkeypatch.setattr(resources.DepartureWatch, "run", lambda _watch, _stop: watching.set())
 

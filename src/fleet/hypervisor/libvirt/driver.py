@@ -492,6 +492,9 @@ class LibvirtHypervisor(Hypervisor):
     def release_hold(self, uuid: str) -> None:
         self._link.on_domain(uuid, partial(arrival.release, self._libvirt), lane=Lane.STEER)
 
+    def release_on_receipt(self, uuid: str) -> None:
+        arrival.release_on_receipt(self._link, self._storage, uuid)
+
     def guest(self, uuid: str) -> GuestInfo:
         def read(domain: Any) -> GuestInfo:
             known = self._link.definition(domain)

@@ -17,6 +17,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
+from uuid import uuid4
 
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.disk_rules import lacks_disk
@@ -26,7 +27,7 @@ from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConne
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.mirror_bandwidth import NO_LIMIT, share_bandwidth
-from fleet.hypervisor.libvirt.guest import arrival
+from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
@@ -225,13 +226,34 @@ class OutgoingMigration:
             carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
             domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
         disk_changes.attach(lib, domain, self.storage)
-        self._send(domain, hardware)
+        self._hand_over(domain, hardware)
 
-    def _send(self, domain: Any, hardware: Assignment) -> None:
+    def _hand_over(self, domain: Any, hardware: Assignment) -> None:
+        """Send the guest with the mark that decides how it continues (`guest/arrival.py`)."""
         lib = self.link.libvirt
+        uuid = self.spec.uuid
         # If the guest releases a disk from now on, libvirt refuses this definition.
         live_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)
         self._require_all_data(domain, live_xml)
+        pools = [disk.pool for disk in read_definition(live_xml).disks]
+        lockless = [pool for pool in pools if not self.storage.volumes(uuid, pool).refuses_second_writer]
+        if arrival.is_held(lib, domain):  # its memory may be outdated, which the next node would not know
+            raise refused("the guest is still paused from its last migration; start it first")
+        awaits_resume = full_pool.has_paused(lib, domain)  # read first, because the watcher may just be resuming it
+        stays_paused = not awaits_resume and domain.state()[0] == lib.VIR_DOMAIN_PAUSED
+        if lockless and not stays_paused:
+            receipt = arrival.Receipt(lockless[0], uuid4().hex)
+            self._send(domain, arrival.with_hold(live_xml, receipt), hardware, paused=True)
+            if self._is_leaving(domain):  # libvirt reports success also if it could not end the source's process
+                write = partial(arrival.write_receipt, self.storage, uuid, self.spec.endpoint.uri, receipt)
+                in_thread("receipt", write)  # the report through the API must not wait for the pool
+        elif awaits_resume:
+            self._send(domain, arrival.with_resume(live_xml), hardware, paused=True)
+        else:
+            self._send(domain, arrival.without_mark(live_xml), hardware, paused=stays_paused)
+
+    def _send(self, domain: Any, live_xml: str, hardware: Assignment, *, paused: bool) -> None:
+        lib = self.link.libvirt
         disks = read_definition(live_xml).disks
         copied = [disk.target for disk in disks if disk.pool not in self.spec.shared_pools]
         flags = (
@@ -241,11 +263,8 @@ class OutgoingMigration:
             | lib.VIR_MIGRATE_UNDEFINE_SOURCE
             | lib.VIR_MIGRATE_AUTO_CONVERGE
         )
-        if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
+        if paused:
             flags |= lib.VIR_MIGRATE_PAUSED
-        elif not all(self.storage.volumes(self.spec.uuid, disk.pool).refuses_second_writer for disk in disks):
-            flags |= lib.VIR_MIGRATE_PAUSED
-            live_xml = arrival.with_hold(live_xml)
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
         if not self.spec.running:  # the stored definition here keeps its type, in case the migration fails
             stored_xml = with_machine(stored_xml, read_definition(live_xml).machine)

@@ -10,6 +10,7 @@ from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, Libvi
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.clock import set_clock
+from fleet.hypervisor.libvirt.guest.pause import expiry_of_pause
 from fleet.hypervisor.libvirt.host import TEST
 from fleet.model import power_limits
 from fleet.model.domain import DomainState
@@ -76,11 +77,11 @@ def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
     def end(domain: Any) -> None:
         if domain_state(*domain.state()) is not DomainState.CRASHED:
             return
-        if resume:
+        if not resume:
+            destroy(link.libvirt, domain)
+        elif expiry_of_pause(domain) is None:  # otherwise a fork or the move of a disk relies on the halt
             link.rebooted.discard(uuid)
             domain.resume()
-        else:
-            destroy(link.libvirt, domain)
 
     # `start` has the same lane, so the guest cannot boot between the check and the act.
     link.on_domain(uuid, end, link.seconds_for(uuid, power_limits.DESTROY), lane=Lane.GUEST)

@@ -428,13 +428,6 @@ def prepared(operation: HeldOperation, buffered_disks: list[Text] | None = None)
     return operation.scope.call(abort, operation.leased, CANCELLED, cancelled=True)
 
 
-@operation_call("migrate.ping_destination", OperationKind.MIGRATE, lane=Lane.SLOW)
-def ping_destination(operation: HeldOperation) -> None:
-    """This takes the path of `release_hold`, and fails if that would."""
-    reservation = _require_step(operation, MigrationStep.COPY)
-    operation.ctx.ask(reservation.destination, {"ping": True})
-
-
 @operation_call("migrate.release_hold", OperationKind.MIGRATE, lane=Lane.SLOW)
 def release_hold(operation: HeldOperation) -> None:
     """The guest has left, and is paused. Unlike the next step, a question waits for no slot of the destination."""

@@ -156,6 +156,16 @@ class RbdImages:
         with suppress(FileExistsError):
             self._add(name, "create", *_NOTE_FEATURES, "--size", "0")
 
+    def add_label(self, name: str, label: str) -> None:
+        self.ceph.run("rbd", "image-meta", "set", self.location(name), label, "yes")
+
+    def has_label(self, name: str, label: str) -> bool:
+        try:
+            self.ceph.run("rbd", "image-meta", "get", self.location(name), label)
+        except FileNotFoundError:  # the image or the label
+            return False
+        return True
+
     def write(self, name: str, content: bytes) -> None:
         """Create a small image. A kill leaves it incomplete, so give it a temporary name."""
         self._add(name, "import", "--no-progress", *_NOTE_FEATURES, "-", stdin=content)

@@ -251,6 +251,13 @@ class RbdVolumes(GuestVolumes):
         side_by_side(toggle, present ^ wanted)
         self._images.listing.invalidate()
 
+    def label_marker(self, marker: str, label: str) -> None:
+        with suppress(FileNotFoundError):
+            self._images.add_label(self._parts.name(MARK + marker), label)
+
+    def marker_has_label(self, marker: str, label: str) -> bool:
+        return self._images.has_label(self._parts.name(MARK + marker), label)
+
     @contextmanager
     def setting_marker(self, marker: str) -> Iterator[None]:
         if self._parts.listed():

@@ -2,10 +2,12 @@
 
 import errno
 import json
+from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
 
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.model.domain import PauseReason
@@ -21,7 +23,8 @@ nodes = host_pair.nodes
 WRITES = "#!/bin/sh\necho kept | dd of=/dev/vda bs=1M seek=512 conv=fsync && echo WRITTEN >/dev/console\n"
 
 
-def refuse_one_write(domain):
+@contextmanager
+def refusing_one_write(domain):
     """The host cannot mount a small file system, so QEMU injects the error."""
 
     def ask(command, arguments):
@@ -35,12 +38,25 @@ def refuse_one_write(domain):
     image = ask("qom-get", drive)
     ask("blockdev-add", {"driver": "blkdebug", "node-name": "full", "image": image, "inject-error": [rule]})
     ask("qom-set", {**drive, "value": "full"})
+    yield
+    ask("qom-set", {**drive, "value": image})
+    ask("blockdev-del", {"node-name": "full"})
 
 
-def test_guest_continues_its_write_when_there_is_room(nodes, tiny_image, monkeypatch):
-    def paused_by():
-        return driver.domains()[0].paused_by
+def paused_by(driver):
+    return driver.domains()[0].paused_by
 
+
+def await_write(driver):
+    wait_until(lambda: b"WRITTEN" in driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the write")
+    with (driver.folder / UUID / "disk.raw").open("rb") as disk:
+        disk.seek(512 * MIB)
+        assert disk.read(5) == b"kept\n"
+
+
+@pytest.fixture
+def domain(nodes, tiny_image):
+    """A guest on the first host, paused in its write."""
     node = nodes[0]
     driver = node.driver
     driver.create(replace(GUEST, boot=put_tiny(tiny_image, node.folder), user_data=WRITES))
@@ -48,22 +64,35 @@ def test_guest_continues_its_write_when_there_is_room(nodes, tiny_image, monkeyp
     libvirt, _ = import_libvirt()
     domain = libvirt.open(node.host.uri).lookupByUUIDString(UUID)
     domain.createWithFlags(libvirt.VIR_DOMAIN_START_PAUSED)
-    refuse_one_write(domain)
-    domain.resume()
-    wait_until(lambda: paused_by() is PauseReason.IO_ERROR, seconds=SECONDS_MAX, what="the pause")
+    with refusing_one_write(domain):
+        domain.resume()
+        wait_until(lambda: paused_by(driver) is PauseReason.IO_ERROR, seconds=SECONDS_MAX, what="the pause")
+    return domain
 
+
+def test_guest_continues_its_write_when_there_is_room(nodes, domain, monkeypatch):
+    driver = nodes[0].driver
     free = {driver.folder / UUID: MIB}
     monkeypatch.setattr(full_pool, "free_bytes", free.__getitem__)
     assert not driver.has_room_again(UUID)
     free[driver.folder / UUID] = GIB
     assert driver.has_room_again(UUID)
     driver.resume_after_full_pool(UUID)
-    wait_until(lambda: b"WRITTEN" in driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the write")
-    with (driver.folder / UUID / "disk.raw").open("rb") as disk:
-        disk.seek(512 * MIB)
-        assert disk.read(5) == b"kept\n"
+    await_write(driver)
 
     domain.suspend()
     assert not driver.has_room_again(UUID)
     driver.resume_after_full_pool(UUID)
-    assert paused_by() is PauseReason.USER
+    assert paused_by(driver) is PauseReason.USER
+
+
+def test_guest_continues_its_write_after_a_migration(nodes, domain, tiny_image):
+    source, destination = nodes
+    destination.driver.receive(replace(GUEST, boot=put_tiny(tiny_image, destination.folder), user_data=WRITES))
+    source.driver.migrate(MigrationSpec(UUID, destination.endpoint))
+    assert not destination.driver.is_held(UUID)
+
+    destination.driver.release_hold(UUID)
+
+    assert paused_by(destination.driver) is None
+    await_write(destination.driver)

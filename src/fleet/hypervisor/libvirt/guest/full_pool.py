@@ -33,7 +33,7 @@ def resume(link: LibvirtConnection, uuid: str) -> None:
     lib = link.libvirt
 
     def resume_undisturbed(domain: Any) -> None:
-        if not _full_folders(lib, domain) or arrival.is_held(lib, domain):
+        if not has_paused(lib, domain) or arrival.is_held(lib, domain):
             return
         # A migration, a fork or a move of a disk that has found the guest paused relies on that.
         if domain.jobInfo()[0] == lib.VIR_DOMAIN_JOB_NONE and not mirrors_of(domain):
@@ -41,6 +41,11 @@ def resume(link: LibvirtConnection, uuid: str) -> None:
             set_clock(lib, domain)
 
     link.on_domain(uuid, resume_undisturbed, lane=Lane.GUEST)
+
+
+def has_paused(lib: Any, domain: Any) -> bool:
+    """Use it inside a call to libvirt."""
+    return bool(_full_folders(lib, domain))
 
 
 def _full_folders(lib: Any, domain: Any) -> list[Path]:

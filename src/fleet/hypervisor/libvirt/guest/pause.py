@@ -28,11 +28,12 @@ _log = get_logger(__name__)
 def paused(lib: Any, domain: Any, *, held: bool = False) -> Iterator[None]:
     """Use it inside a call to libvirt. A guest that was paused before stays so."""
     try:
-        if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
+        if domain.state()[0] in {lib.VIR_DOMAIN_RUNNING, lib.VIR_DOMAIN_CRASHED}:  # `end_panic` heeds the mark
             # All processes of a host share this clock, and the mark does not outlast a boot.
             until = time.monotonic() + PAUSE_SECONDS_MAX
             _write_mark(lib, domain, f'<pause until="{until}" held="{held}"/>')
-            domain.suspend()
+            if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
+                domain.suspend()
         yield
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
             raise HypervisorError(Fault.REFUSED, "the guest was resumed before all disks were copied", transient=True)
