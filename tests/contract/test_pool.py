@@ -12,6 +12,7 @@ from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.findings import Verdict
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB, MIB
+from fleet.storage import switch_signs
 from fleet.storage.home import VARIABLES
 from fleet.storage.markers import Markers, marker_key
 from fleet.storage.pool import STAGING_PREFIX
@@ -365,6 +366,20 @@ def test_markers_prove_that_two_nodes_share_the_pool(rig: PoolRig) -> None:
     assert (source.is_own_copy(), source.foreign_keys()) == (False, [marker_key("b")])
     with pytest.raises(HypervisorError, match="both nodes share"):
         source.sending("b", shared=False)
+
+
+def test_mark_of_a_switch_names_one_disk_and_no_node(rig: PoolRig) -> None:
+    markers = Markers(rig.volumes, "a")
+    markers.creating()
+
+    switch_signs.mark(rig.volumes, "my-data")
+    assert switch_signs.read(rig.seen_elsewhere, "my-data").is_marked
+    assert not switch_signs.read(rig.seen_elsewhere, ROOT).is_marked
+    assert markers.foreign_keys() == []
+
+    switch_signs.unmark(rig.volumes, "my-data")
+    assert not switch_signs.read(rig.seen_elsewhere, "my-data").is_marked
+    assert markers.is_own_copy()
 
 
 def test_volume_belongs_to_one_guest(rig: PoolRig) -> None:

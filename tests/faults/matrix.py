@@ -137,7 +137,7 @@ STEPS: Final = (
     Step(MoveDisk, "api_after_disk_commit_before_wake", also="redis"),
     Step(MoveDisk, "worker_before_hypervisor_move_disk"),
     Step(MoveDisk, "worker_after_disk_copied", also="api libvirtd"),
-    Step(MoveDisk, "worker_after_switch_recorded", also="libvirtd qemu"),
+    Step(MoveDisk, "worker_after_switch_recorded", also="api libvirtd qemu"),
     Step(MoveDisk, "worker_after_hypervisor_move_disk", also="mariadb node"),
     Step(MoveDisk, "worker_after_disk_located"),
     Step(MoveDisk, "worker_before_settle_move_disk_commit", also="mariadb"),

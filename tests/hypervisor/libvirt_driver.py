@@ -91,6 +91,7 @@ def move_root(driver: LibvirtHypervisor, uuid: str, pool: str, size_gb: int = 1)
     assert previous is not None
     driver.move_disk(DiskMoveSpec(uuid=uuid, disk=Disk(ROOT, size_gb, pool)))
     assert driver.settle_disk_move(uuid, ROOT) == pool
+    driver.confirm_disk_move(uuid, ROOT, pool)
     driver.discard_spare(uuid, ROOT, previous)
 
 

@@ -175,7 +175,8 @@ class Contents:
         if params["method"] == "restart":
             has_arrived_since = move.details["action"] == "none"
             has_peer_come = task_id in self._without_peer and move.details["action"] != "create"
-            if has_arrived_since or has_peer_come:
+            was_undecided = (move.state, move.details["action"]) == ("waiting", "lost")
+            if has_arrived_since or has_peer_come or was_undecided:
                 return
         announced = (move.details["action"], move.details.get("snapshot"))
         if announced != (params["method"], params.get("snapshot")):

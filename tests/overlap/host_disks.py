@@ -5,7 +5,7 @@ from dataclasses import replace
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, spare_in_use
 from fleet.model import disks as listed
-from fleet.model.disk_move import stale_suffix
+from fleet.model.disk_move import SwitchSigns, stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled, refused
@@ -127,6 +127,7 @@ class HostDisks(Hypervisor):
         if self.file(uuid, disk).size_gb > spec.disk.size_gb:
             raise refused("the disk was resized without fleet")
         self.pools[disk.pool].keep_stale_copy(uuid, disk.name)
+        self.pools[spec.disk.pool].folder(uuid).switched.discard(disk.name)
         key = self._entry("partial")
         guest.mirror_key = key
         self.put_file(uuid, spec.disk, Disk(self.file(uuid, disk).size_gb, (key,)))
@@ -145,6 +146,7 @@ class HostDisks(Hypervisor):
             self.pools[spec.disk.pool].folder(uuid).own_disk = guest.spec.own_disk
         guest.define(replace(disk, pool=spec.disk.pool))
         self.pools[disk.pool].set_aside_disk(uuid, disk.name, stale_suffix(disk.name))
+        self.pools[spec.disk.pool].folder(uuid).switched.add(disk.name)
         self.poll("pivoted")
 
     def settle_disk_move(self, uuid, name):
@@ -152,6 +154,19 @@ class HostDisks(Hypervisor):
         guest.mirror_key = None
         disk = guest.disk_named(name)
         return disk and disk.pool
+
+    def confirm_disk_move(self, uuid, name, pool):
+        if uuid in self.pools[pool].folders:
+            self.pools[pool].folder(uuid).switched.discard(name)
+
+    def switch_signs(self, uuid, name, pool):
+        self.require_online(pool)
+        seen = self.pools[pool]
+        return SwitchSigns(
+            has_disk=name in seen.files(uuid),
+            has_stale_copy=name in seen.files(f"{uuid}.{stale_suffix(name)}"),
+            is_marked=uuid in seen.folders and name in seen.folder(uuid).switched,
+        )
 
     def discard_spare(self, uuid, name, pool, suffix=None):
         self.require_online(pool)

@@ -21,6 +21,7 @@ class Folder:
     domain_marks: set[str] = field(default_factory=set)  # the nodes that have marked it as used by their domain
     lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
     taken: set[str] = field(default_factory=set)  # the disks that were set aside into this folder, if they had a file
+    switched: set[str] = field(default_factory=set)  # the disks that a move has marked as current
     has_rescue_disk: bool = False
 
     @property
@@ -133,6 +134,7 @@ class Pool:
     def _mark(self, uuid: str, kind: str | None) -> None:
         self.folder(uuid).mark = (kind, self.host) if kind else None
         self.folder(uuid).domain_marks.clear()
+        self.folder(uuid).switched.clear()
 
 
 def _move(name: str, source: Folder, target: Folder) -> None:

@@ -3,7 +3,10 @@
 import pytest
 
 from fleet.model.errors import Conflict
+from fleet.services.inventory import nodes
 from fleet.services.operations.disk_move_requests import assume_current
+from fleet.services.recovery import sole_writer
+from fleet.services.tasks import fence_findings
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -67,16 +70,14 @@ def test_move_is_completed_or_undone(world, call, event):
     ("call", "expected"),
     [
         ("hypervisor.copying", ("n2", "default", ["bulk"])),
-        ("hypervisor.pivoting", ("n1", "default", ["bulk"])),
-        ("hypervisor.pivoted", ("n1", "bulk", ["default"])),
+        ("hypervisor.pivoting", ("n2", "default", ["bulk"])),
+        ("hypervisor.pivoted", ("n2", "bulk", ["default"])),
         ("disk_move.done", ("n2", "bulk", [])),
     ],
 )
-def test_evacuation_takes_the_current_copy_or_waits_for_the_node(world, call, expected):
+def test_evacuation_takes_the_current_copy(world, call, expected):
     pause(world, call)
-    do(world, FENCE)
-    if call not in IN_DOUBT:
-        do(world, "wait 100; run n2 a.evacuate")
+    do(world, f"{FENCE}; wait 100; run n2 a.evacuate")
 
     assert outcome(world) == expected
 
@@ -90,20 +91,101 @@ def test_evacuation_under_a_ledger_from_before_the_move_does_not_boot_the_source
     assert not world.nodes["n2"].host.guests
 
 
-def test_only_the_admin_brings_the_stale_source_back(world):
+@pytest.mark.parametrize("call", IN_DOUBT)
+@pytest.mark.parametrize("disk", ["data", "logs"])
+def test_evacuation_takes_the_current_copy_of_a_data_disk(call, disk):
+    with simulated_world() as world:
+        do(world, "node n1 4 nfs; pool n1 nfs; create_with_disks a; run n1 a.create; node n2 4 nfs; pool n2 nfs")
+        do(world, f"move_disk a {disk}; run n1 a.move_disk {call}; {FENCE}; wait 100; run n2 a.evacuate")
+
+        assert instance(world).node == "n2"
+        settle_and_check(world)
+
+
+def test_switch_to_shared_storage_permits_an_automatic_fencing():
+    with simulated_world() as world:
+        do(world, "node n1 4; pool n1 nfs; create a; run n1 a.create; node n2 4; pool n2 nfs")
+        pause(world, "hypervisor.pivoted")
+        do(world, "power_off n1; wait 200")
+
+        assert fence_findings.find(world.ctx, nodes.get(world.db, "n1"), is_off=False).stuck_guests is None
+        assert instance(world).disk_move.is_in_doubt
+
+
+def test_source_that_is_set_aside_proves_the_switch_without_the_mark(world):
     pause(world, "hypervisor.pivoted")
-    do(world, FENCE)
-    [stale] = [leftover for leftover in leftovers.listed(world) if leftover.pool == "default"]
-    assert stale.in_use
-    assume_current(world.ctx, instance(world).uuid, "root", "default")
+    world.nodes["n1"].host.pools["bulk"].folder(instance(world).uuid).switched.clear()
+    do(world, f"{FENCE}; wait 100; run n2 a.evacuate")
 
-    with pytest.raises(Violation, match="lacks the announced content"):
-        do(world, "evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
+    assert outcome(world) == ("n2", "bulk", ["default"])
 
 
-def test_admin_ends_the_doubt(world):
+def test_evacuation_waits_until_a_node_can_read_the_pools(world):
     pause(world, "hypervisor.pivoted")
-    do(world, f"{FENCE}; assume_current a root; evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
+    do(world, f"kill_worker n2; {FENCE}")
+    assert instance(world).disk_move.is_in_doubt
+
+    do(world, "start_worker n2; wait 20; lead; wait 100; run n2 a.evacuate")
+    assert outcome(world) == ("n2", "bulk", ["default"])
+
+
+def test_pools_count_only_after_the_block(world, monkeypatch):
+    pause(world, "hypervisor.pivoting")
+    with monkeypatch.context() as patch:
+        patch.setattr(sole_writer, "why_pending", lambda _db, _node, pools: "pending" if "bulk" in pools else None)
+        do(world, FENCE)
+    assert instance(world).disk_move.is_in_doubt
+
+    do(world, "wait 20; lead; wait 100; run n2 a.evacuate")
+    assert outcome(world) == ("n2", "default", ["bulk"])
+
+
+def test_node_that_returns_has_the_last_word(world):
+    pause(world, "hypervisor.pivoting")
+    do(world, f"cordon n2; {FENCE}")
+    assert instance(world).disk_move.phase == "reverted"
+
+    do(world, "power_on n1; reconcile returned")
+    assert instance(world).disk_move.is_in_doubt
+    assert outcome(world) == ("n1", "default", ["bulk"])
+
+
+def test_removed_node_returns_with_a_switch_that_no_other_node_could_see():
+    with simulated_world() as world:
+        do(world, "node n1 4; pool n1; create a; run n1 a.create; node n2 4; pool n2")
+        pause(world, "hypervisor.pivoted")
+        do(world, f"{FENCE}; remove_lost n1; power_on n1; register n1")
+
+        assert outcome(world) == ("n1", "bulk", ["default"])
+
+
+def test_only_the_admin_brings_the_stale_source_back():
+    with simulated_world() as world:
+        do(world, "node n1 4 nfs; pool n1; create a; run n1 a.create; node n2 4 nfs; pool n2")
+        pause(world, "hypervisor.pivoted")
+        do(world, FENCE)
+        [stale] = [leftover for leftover in leftovers.listed(world) if leftover.pool == "default"]
+        assert stale.in_use
+        assert (instance(world).state, instance(world).pool) == ("lost", "bulk")
+        assume_current(world.ctx, instance(world).uuid, "root", "default")
+
+        with pytest.raises(Violation, match="lacks the announced content"):
+            do(world, "evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
+
+
+def test_admin_cannot_overrule_a_current_copy_that_survives(world):
+    pause(world, "hypervisor.pivoted")
+    do(world, f"cordon n2; {FENCE}")
+
+    with pytest.raises(Conflict, match="is in pool bulk"):
+        assume_current(world.ctx, instance(world).uuid, "root", "default")
+
+
+def test_admin_ends_the_doubt_of_a_restored_ledger(world):
+    pause(world, "hypervisor.pivoted")
+    do(world, f"back_up; kill_worker n1; restore_ledger; {FENCE}")
+    assert instance(world).disk_move.is_in_doubt  # the pools may show a later move
+    do(world, "assume_current a root; evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
 
     assert outcome(world) == ("n2", "bulk", ["default"])
 

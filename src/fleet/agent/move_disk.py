@@ -67,7 +67,10 @@ def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
 
 def _locate(attempt: OperationAttempt, name: str) -> DiskMove | None:
     pool = attempt.driver.settle_disk_move(attempt.instance_uuid, name)
-    return None if pool is None else attempt.call(move_disk.located, pool)
+    move = None if pool is None else attempt.call(move_disk.located, pool)
+    if move is not None and move.phase is MovePhase.SWITCHED:
+        attempt.driver.confirm_disk_move(attempt.instance_uuid, name, move.to_pool)
+    return move
 
 
 def _copy_and_switch(attempt: OperationAttempt, job: DiskMoveJob, move: DiskMove) -> None:

@@ -22,7 +22,7 @@ PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 SIZES_SECONDS: Final = ANSWER_SECONDS - 2
 
 
-def answer_question(
+def answer_question(  # noqa: PLR0911 - one return for each kind of question
     drivers: Callable[[str], Hypervisor],
     own_node: str,
     question: Message,
@@ -43,6 +43,8 @@ def answer_question(
             return unblocker.answer(question)
         if "leftovers" in question:
             return leftovers.answer(drivers(question["node"]), question)
+        if "switch_signs" in question:
+            return _switch_signs(drivers(question["node"]), question)
         if "console" in question:
             return _console(drivers(own_node), question)
         if "variables" in question or "release_hold" in question:
@@ -59,6 +61,11 @@ def _migration(driver: Hypervisor, question: Message) -> Message:
         return {"packed": b64encode(driver.hand_out_variables(question["variables"])).decode()}
     driver.release_hold(question["release_hold"])
     return {}
+
+
+def _switch_signs(driver: Hypervisor, question: Message) -> Message:
+    uuid = str(UUID(question["switch_signs"]))  # it becomes a part of a path
+    return {"signs": asdict(driver.switch_signs(uuid, question["disk"], question["pool"]))}
 
 
 def _load(blobs_path: str, question: Message) -> Message:

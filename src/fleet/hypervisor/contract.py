@@ -17,6 +17,7 @@ from threading import Event
 from typing import Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
+from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
 from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
@@ -413,6 +414,14 @@ class Hypervisor(Protocol):
 
     def settle_disk_move(self, uuid: str, name: str) -> str | None:
         """End any `move_disk` of the guest, and return the pool of this disk. None: the domain has no such disk."""
+
+    def confirm_disk_move(self, uuid: str, name: str, pool: str) -> None:
+        """The ledger lists the disk in its new pool. Resume a guest that has waited for that."""
+        return
+
+    def switch_signs(self, uuid: str, name: str, pool: str) -> SwitchSigns:
+        """Read what another node's `move_disk` has left in a shared pool."""
+        return SwitchSigns(has_disk=True)
 
     def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None = None) -> str | None:
         """Delete the copy of a disk that the domain has in another pool.

@@ -12,7 +12,7 @@ from fleet.model.leftovers import AsideReason
 class MovePhase(StrEnum):
     REQUESTED = "requested"  # the node has written nothing
     COPYING = "copying"  # the source is current, and the target may have a part of the data
-    SWITCHING = "switching"  # only the guest's domain says which copy is current
+    SWITCHING = "switching"  # only the guest's domain and the pools say which copy is current
     SWITCHED = "switched"  # the target is current, and the source is stale
     REVERTED = "reverted"  # the domain names the source after all, but the guest may have written to the target
 
@@ -25,6 +25,7 @@ class DiskMove:
     from_pool: str
     to_pool: str
     phase: MovePhase = MovePhase.REQUESTED
+    fenced_in_switch: bool = False  # of a lost instance: the pools are as the switch has left them
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> Self:
@@ -67,6 +68,15 @@ class DiskMove:
 
     def as_payload(self) -> dict[str, str]:
         return {"disk": self.disk, "pool": self.to_pool, "previous_pool": self.from_pool}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SwitchSigns:
+    """What one pool shows of a disk that moves."""
+
+    has_disk: bool
+    has_stale_copy: bool = False
+    is_marked: bool = False  # the guest has switched to the disk in this pool
 
 
 def stale_suffix(disk: str) -> str:

@@ -11,6 +11,7 @@ from fleet.model.driver_errors import HypervisorError, file_errors, refused
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 
+SWITCHED: Final = "switched."  # begins the markers of `switch_signs.py`, which name a disk and no node
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _DOMAIN: Final = "domain"
@@ -118,7 +119,7 @@ class Markers:
 
     def _present(self) -> set[str]:
         with file_errors("the guest's folder cannot be used"):
-            return self.volumes.markers()
+            return {marker for marker in self.volumes.markers() if not marker.startswith(SWITCHED)}
 
     def _set(self, kind: str | None) -> None:
         """Replace all markers by this node's marker of that kind, if any."""

@@ -334,6 +334,9 @@ class GuestVolumes(ABC):
         """In a pool that can be local, this must work when it is full, so that a guest can migrate away."""
 
     @abstractmethod
+    def remove_marker(self, marker: str) -> None: ...
+
+    @abstractmethod
     def set_marker(self, marker: str | None) -> None:
         """Replace all markers by this marker, if any."""
 

@@ -80,7 +80,7 @@ from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.recovery import domain_comparison, fencing
+from fleet.services.recovery import disk_switches, domain_comparison, fencing
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant
@@ -436,6 +436,9 @@ def disk_moved(db: Database, ctx: Context, folder: Path) -> None:
     )
     fleet_setup.applied(db, Plan(changes=(lost,)))
     assume_current(ctx, made.uuid, "root", "fast")
+    fenced_move = InstanceChange(uuid=made.uuid, disk_move={**in_doubt, "fenced_in_switch": True})
+    fleet_setup.applied(db, Plan(changes=(fenced_move,)))
+    disk_switches.decide(ctx, "moving", [made.uuid])
     delete_instance(ctx, made.uuid, None)
     finish_operations(db, worker, made.uuid)
 

@@ -65,6 +65,7 @@ from fleet.hypervisor.libvirt.rescue import GuestRescue
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
 from fleet.model import power_limits
+from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
@@ -591,6 +592,12 @@ class LibvirtHypervisor(Hypervisor):
 
     def settle_disk_move(self, uuid: str, name: str) -> str | None:
         return self._moves.settle(uuid, name)
+
+    def confirm_disk_move(self, uuid: str, name: str, pool: str) -> None:
+        self._moves.confirm(uuid, name, pool)
+
+    def switch_signs(self, uuid: str, name: str, pool: str) -> SwitchSigns:
+        return self._moves.signs(uuid, name, pool)
 
     def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None = None) -> str | None:
         return self._moves.discard_spare(uuid, name, pool, suffix)

@@ -5,9 +5,9 @@ from typing import Final
 
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Outdated
-from fleet.ledger.records import operations
+from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
@@ -20,6 +20,7 @@ from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import RECOVERY, OperationView, deadline_behind
 from fleet.model.spelling import suggestion
+from fleet.placement.moves.receivers import surviving_pools
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -121,9 +122,12 @@ def assume_current(ctx: Context, uuid: str, name: str, pool: str, *, by: str = "
         if pool not in move.pools:
             raise invalid("pool", f"the copies of disk {name} are in {move.from_pool} and {move.to_pool}")
         if not move.is_in_doubt:
-            if pool != disk.pool:
+            if pool == disk.pool:
+                return answer_for(instance, disk, None)
+            # The copy that an evacuation has found may have died with the node.
+            is_shared = disk.pool in _surviving_pools(ctx.database, instance)
+            if is_shared or not move.fenced_in_switch or migration.reservation(ctx.database, uuid):
                 raise Conflict(f"the current copy of disk {name} is in pool {disk.pool}")
-            return answer_for(instance, disk, None)
         plan = disk_moves.recording(ctx.database, instance, move.found_in(pool), charges_spare=False)
         event = Event("instance", uuid, "copy of a disk assumed current", {"disk": name, "pool": pool}, "warning", by)
         submit(ctx, replace(plan, events=(event,)))
@@ -134,6 +138,13 @@ def answer_for(instance: InstanceView, disk: Disk, operation_id: str | None) -> 
     return ChangingDisk(
         uuid=instance.uuid, state=instance.shown_state, operation_id=operation_id, disk=disk, needs_restart=False
     )
+
+
+def _surviving_pools(db: Database, instance: InstanceView) -> frozenset[str]:
+    nodes = {node.node_id: node for node in abilities.listing(db)}
+    if instance.node_id not in nodes:
+        return frozenset()
+    return surviving_pools(nodes[instance.node_id], nodes.values(), [disk.pool for disk in instance.disks])
 
 
 def _require_online(db: Database, instance: InstanceView, target: str) -> None:

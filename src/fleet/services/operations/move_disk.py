@@ -7,7 +7,7 @@ all other nodes which copy that is. Each attempt first ends any mirror, and repo
 |---------------------|-----------|-----------|-------------------------------|--------------------------------|
 | request             | requested | source    | undone without the node       | the source                     |
 | `copying`; mirror   | copying   | source    | the target is deleted         | the source                     |
-| `switching`; pivot  | switching | source    | one of the next two rows      | neither: the guest stays lost  |
+| `switching`; pivot  | switching | source    | one of the next two rows      | the copy that the pools show   |
 | `located` in source | reverted  | source    | the target is set aside       | the source                     |
 | `located` in target | switched  | target    | the source is deleted         | the target                     |
 | `done`              | no move   | target    |                               |                                |

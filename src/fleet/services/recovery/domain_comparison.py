@@ -37,7 +37,7 @@ from fleet.services.base.features import require_feature
 from fleet.services.operations.node_queries import ask_domains
 from fleet.services.operations.resize import record_sizes, require_plausible
 from fleet.services.operations.submit import submit
-from fleet.services.recovery import found_disks, found_hardware
+from fleet.services.recovery import disk_switches, found_disks, found_hardware
 from fleet.telemetry import get_logger
 
 NAME_CHARACTERS_MAX: Final = 255
@@ -169,6 +169,7 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
     state = None if entry.state is InstanceState.DELETING else state_of(domain)
     payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
     change = replace(_as_read(entry), to_state=state)
+    change = disk_switches.at_return(change, instance)
     size = instance.size
     if entry.charged_node is None and instance.next_size:
         seen = _size_to_charge(instance, domain)

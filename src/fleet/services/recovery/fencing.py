@@ -39,7 +39,7 @@ from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move, leftovers_of
-from fleet.services.recovery import ceph_level, moves_in_doubt
+from fleet.services.recovery import ceph_level, disk_switches, moves_in_doubt
 
 FENCED: Final = "its node was fenced"
 MOVE_FENCED: Final = "a node of the move was fenced"
@@ -112,6 +112,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         guest=guest,
         next_size=resize.unreported_sizes(instance, queue),
     )
+    lost = disk_switches.at_fence(lost, instance, queue)
     events = [Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)]
     # The loss replaces its error, without which it would count as stopped on request.
     if instance.is_off and instance.error and not unrequested_stop(ctx.database, uuid):
@@ -267,6 +268,7 @@ def restore_returned(ctx: Context) -> None:
             sleeping=sleeps,
             error=instance.error if state is InstanceState.ERROR else None,
         )
+        back = disk_switches.at_return(back, instance)
         event = Event("instance", uuid, "instance returned with its node", {"node": instance.node, "state": str(state)})
         plan = Plan(changes=(back, *clean.end_doubts(ctx.database, uuid)), operation=operation, events=(event,))
         submit(ctx, replace(plan, fault="reconciler_before_restore_commit"))

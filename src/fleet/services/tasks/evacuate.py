@@ -37,7 +37,7 @@ from fleet.services.base.features import has_feature
 from fleet.services.inventory import nodes
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fencing, sole_writer
+from fleet.services.recovery import disk_switches, fencing, sole_writer
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
@@ -192,7 +192,8 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
     if unjudged := [uuid for uuid, known in details.items() if "action" not in known]:
         peers = {peer.node_id: peer for peer in abilities.listing(ctx.database)}
         for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
-            details[instance.uuid] = verdict_on(ctx, task, node, instance, peers).as_details()
+            judged = instance if task.id else disk_switches.foreseen(ctx, instance)
+            details[instance.uuid] = verdict_on(ctx, task, node, judged, peers).as_details()
     return restart_plan.plan_verdicts(ctx, task, node, details)
 
 
@@ -205,7 +206,10 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         return replace(move, state=MoveState.WAITING, why="the node was removed")
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
+        instance = instance if task.id else disk_switches.foreseen(ctx, instance)
         verdict = verdict_on(ctx, task, node, instance, peers)
+    if verdict.is_provisional:  # what was announced still binds the final verdict
+        return replace(move, state=MoveState.WAITING, why=verdict.why, details=move.details or verdict.as_details())
     verdict = as_announced(verdict, move.details)
     details = verdict.as_details()
     if instance and displaced.is_away_from_pin(ctx.database, instance):
@@ -320,6 +324,7 @@ def _settle(loss: Loss, moves: Sequence[Move]) -> None:
 
 
 def _advance_some(ctx: Context, task: Task, node: NodeView, most: int) -> None:
+    disk_switches.decide(ctx, node.name, [move.instance_uuid for move in steps.due(task)])
     loss = _plan_restarts(ctx, task, node, task.having(*UNSTARTED))
     stored = task.params.get(restart_plan.PARAMETER, ())
     if not loss.is_roomy and any(restart not in stored for restart in loss.remaining):

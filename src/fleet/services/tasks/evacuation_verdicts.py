@@ -23,7 +23,7 @@ from fleet.placement.moves.receivers import surviving_pools
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import history
 from fleet.services.operations import clean, hardware_moves
-from fleet.services.recovery import ceph_level, fencing, moves_in_doubt
+from fleet.services.recovery import ceph_level, disk_switches, fencing, moves_in_doubt, sole_writer
 
 LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
 NO_ACTION: Final = "none"
@@ -57,6 +57,7 @@ class Verdict(NamedTuple):
     disk_actions: DiskActions = MappingProxyType({})  # empty if it has no disks to lose
     unconfirmed: Collection[str] = ()  # the names of kept disks whose files may be missing
     replaced_namesakes: Collection[str] = ()  # lost disks whose names the snapshot has for other disks
+    is_provisional: bool = False  # the evacuation waits, and judges again
 
     def as_details(self) -> dict[str, Any]:
         details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
@@ -127,7 +128,7 @@ def verdict_on(
     elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
         verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
     elif instance.disk_move and instance.disk_move.is_in_doubt:
-        verdict = Verdict(LOST, memory, _why_in_doubt(instance.uuid, instance.disk_move))
+        verdict = _verdict_in_doubt(ctx, node, instance, instance.disk_move, memory)
     elif state == InstanceState.CREATING:
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     else:
@@ -147,11 +148,13 @@ def verdict_on(
     return _with_devices(ctx, task, instance, verdict, memory)
 
 
-def _why_in_doubt(uuid: str, move: DiskMove) -> str:
-    return (
-        f"only its node knows whether disk {move.disk} is current in pool {move.from_pool} or {move.to_pool}; "
-        f"wait for the node, or choose with `fleet instance disk move {uuid} {move.disk} --pool POOL --assume-current`"
-    )
+def _verdict_in_doubt(ctx: Context, node: NodeView, instance: InstanceView, move: DiskMove, data_lost: str) -> Verdict:
+    question = f"whether disk {move.disk} is current in pool {move.from_pool} or {move.to_pool}"
+    if disk_switches.undecided_move(ctx.database, instance):
+        why = sole_writer.why_pending(ctx.database, node.name, move.pools) or f"no other node can read {question}"
+        return Verdict(LOST, data_lost, why, is_provisional=True)
+    command = f"fleet instance disk move {instance.uuid} {move.disk} --pool POOL --assume-current"
+    return Verdict(LOST, data_lost, f"only its node knows {question}; wait for the node, or choose with `{command}`")
 
 
 def _reachable_pools(

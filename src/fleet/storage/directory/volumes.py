@@ -185,9 +185,12 @@ class DirectoryVolumes(GuestVolumes):
         make_folder(self.folder)
         (self.folder / (marker + _MARKER_SUFFIX)).touch()  # an empty file needs no free block
 
+    def remove_marker(self, marker: str) -> None:
+        (self.folder / (marker + _MARKER_SUFFIX)).unlink(missing_ok=True)
+
     def set_marker(self, marker: str | None) -> None:
         for other in self.markers() - {marker}:
-            (self.folder / (other + _MARKER_SUFFIX)).unlink(missing_ok=True)
+            self.remove_marker(other)
         if marker is not None:
             self.add_marker(marker)
 

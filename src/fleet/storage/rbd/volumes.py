@@ -240,6 +240,9 @@ class RbdVolumes(GuestVolumes):
         if marker not in self.markers():
             self._images.touch(self._parts.name(MARK + marker))
 
+    def remove_marker(self, marker: str) -> None:
+        self._images.remove(self._parts.name(MARK + marker))
+
     def set_marker(self, marker: str | None) -> None:
         present = self.markers()
         wanted = set() if marker is None else {marker}

@@ -189,6 +189,8 @@ export const INSTANCES = {
     `A move of the disk${named(name)}${phrase(" to the pool ")(pool)} was requested`,
   "disk moved": ({ disk: name, pool }) => `The disk${named(name)} was moved${phrase(" to the pool ")(pool)}`,
   "unused copy of a moved disk kept": () => "The move of a disk has left a copy, which stays until it is purged",
+  "current copy of a disk found": ({ disk: name, pool }) =>
+    `The current copy of the disk${named(name)} was found${inPool(pool)}`,
   "copy of a disk assumed current": ({ disk: name, pool }) =>
     `The copy of the disk${named(name)}${inPool(pool)} was declared the current one`,
   "disk repair requested": ({ cause }) => `The disks need a repair${phrase(", because ")(cause)}`,

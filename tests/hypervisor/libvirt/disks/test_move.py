@@ -2,6 +2,7 @@
 
 import os
 import resource
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.progress import never
 from fleet.model.units import MIB
+from fleet.storage import switch_signs
 from fleet.storage.home import VARIABLES
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import (
@@ -171,6 +173,46 @@ def test_other_node_does_not_take_the_source_after_the_switch(libvirt_host, driv
 
     other.put_back_disks(UUID, EMPTY.disks, stale_suffix(ROOT))
     other.receive(EMPTY, shared_pools=frozenset([DEFAULT_POOL]))
+
+
+def fail_after_pivot(point):
+    if point == "worker_after_pivot":
+        raise ConnectionAbortedError
+
+
+@pytest.mark.parametrize("fault", [TO_BULK.fault, fail_after_pivot])
+def test_guest_does_not_write_while_other_nodes_would_take_its_source(libvirt_host, driver, tmp_path, fault):
+    driver = open_driver(libvirt_host.uri, tmp_path, shared=tmp_path, bulk=marked_pool(tmp_path / "bulk"))
+    driver.create(EMPTY)
+    obstacle = tmp_path / "guests" / f"{UUID}.{stale_suffix(ROOT)}"
+
+    with suppress(HypervisorError):
+        driver.move_disk(replace(TO_BULK, before_switch=obstacle.touch, fault=fault))
+    driver.thaw_guests()
+    assert driver.settle_disk_move(UUID, ROOT) == "bulk"
+    assert libvirt_host.run(["virsh", "domstate", UUID]).stdout.strip() == "paused"
+
+    driver.confirm_disk_move(UUID, ROOT, "bulk")
+    assert libvirt_host.run(["virsh", "domstate", UUID]).stdout.strip() == "running"
+    obstacle.unlink()
+
+
+@pytest.mark.parametrize(("point", "is_marked"), [("worker_before_pivot", False), ("worker_after_pivot", True)])
+def test_failed_switch_resumes_and_only_its_own_pivot_marks(libvirt_host, driver, tmp_path, point, is_marked):
+    def fail(reached):
+        if reached == point:
+            assert not driver.switch_signs(UUID, ROOT, "bulk").is_marked
+            raise ConnectionAbortedError
+
+    driver = open_driver(libvirt_host.uri, tmp_path, bulk=marked_pool(tmp_path / "bulk", "nfs"))
+    driver.create(EMPTY)
+    switch_signs.mark(driver.pools["bulk"].volumes(UUID), ROOT)  # of an earlier move
+
+    with pytest.raises(HypervisorError):
+        driver.move_disk(replace(TO_BULK, fault=fail))
+
+    assert libvirt_host.run(["virsh", "domstate", UUID]).stdout.strip() == "running"
+    assert driver.switch_signs(UUID, ROOT, "bulk").is_marked is is_marked
 
 
 def uefi_guest(driver, packages, folder):

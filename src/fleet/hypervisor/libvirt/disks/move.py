@@ -9,13 +9,17 @@ The guest writes to the target only after the source is out of reach, so a start
 | 3. pivot: QEMU flushes the target      | the source           | both are complete, because the guest cannot write   |
 | 4. libvirt stores the new volume       | the target           | likewise                                            |
 | 5. set the source aside                | the target           | no definition or evacuation finds the source        |
-| 6. resume the guest                    | the target           | the source is stale                                 |
-| 7. `settle` writes the pool's name     | the target           | likewise                                            |
+| 6. mark the target, if it is shared    | the target           | likewise                                            |
+| 7. resume the guest                    | the target           | the source is stale                                 |
+| 8. `settle` writes the pool's name     | the target           | likewise                                            |
+| 9. `confirm` removes the mark          | the target           | likewise; the ledger lists the target               |
 
 libvirt does steps 3 and 4 also if the worker has died. The guest then stays paused until the next worker has done
-step 5. A disk that no guest has open is mirrored by a reader, and then the worker does step 4. If a power cut undoes
-step 4, `settle` repeats it. If the old pool fails at step 5, the guest resumes, and the definition and the ledger must
-suffice.
+steps 5 and 6. A disk that no guest has open is mirrored by a reader, and then the worker does step 4. If a power cut
+undoes step 4, `settle` repeats it.
+
+If the node dies, other nodes read steps 5 and 6 (`services/recovery/disk_switches.py`), and boot a source that is in
+its place. So if a shared pool fails at step 5, the guest resumes only at step 9.
 
 The mirroring domain has the key of the attempt in its live metadata. `settle` removes the key, so an attempt that has
 stalled cannot pivot afterwards.
@@ -52,6 +56,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
     set_volume,
 )
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of
+from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import (
     Fault,
@@ -64,6 +69,7 @@ from fleet.model.driver_errors import (
 )
 from fleet.model.progress import ProgressReport
 from fleet.model.units import GIB
+from fleet.storage import switch_signs
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
 from fleet.storage.stale_copy import StaleCopy
@@ -118,6 +124,23 @@ class DiskMoves:
         if disk is not None and self.storage.pool_of(uuid, disk.volume) is None:
             raise refused(f"the guest's definition has disk {name} outside the node's pools")
         return None if disk is None else disk.pool
+
+    def confirm(self, uuid: str, name: str, pool: str) -> None:
+        def resume(guest: Any) -> None:
+            if _note_in(live_tree(guest)) is None:  # otherwise the pause is that of a later move
+                end_pause(self.link.libvirt, guest, held=True)
+
+        self._call(uuid, resume)
+        self.link.changed(uuid)
+        if self.storage.pools.is_shared(pool):
+            with suppress(OSError, StorageOffline):  # the next move into this pool removes it first
+                self.storage.pools.require_online(pool)
+                switch_signs.unmark(self.storage.volumes(uuid, pool), name)
+
+    def signs(self, uuid: str, name: str, pool: str) -> SwitchSigns:
+        self.storage.pools.require_online(pool)
+        with file_errors(f"pool {pool} cannot be read", transient=True):
+            return switch_signs.read(self.storage.volumes(uuid, pool), name)
 
     def settle_all(self) -> None:
         """For a worker's start. A restored ledger may know nothing of the move that its predecessor has left."""
@@ -211,6 +234,7 @@ class DiskMoves:
         content = f"disk {disk.name} in pool {disk.pool}"
         target.require_room(source.occupied_bytes(original.volume), reserved_bytes, content)
         StaleCopy(source, disk.name).keep()
+        switch_signs.unmark(target, disk.name)
         # The copy of a clone has the image's data too. Under another name, a later node would expect an overlay.
         loses_image = target.uses_image_file and not source.uses_image_file
         is_own_disk = loses_image or source.is_restored(original.volume)
@@ -249,7 +273,7 @@ class DiskMoves:
         if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
             raise ended_early("its target was removed")
         target.make_durable()
-        with paused(lib, holder, held=True):
+        with paused(lib, holder, held=True):  # after an error, `_end_mirror` ends the pause
             spec.fault("worker_before_pivot")
             holder.blockJobAbort(job.copy.target, lib.VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT)
             spec.fault("worker_after_pivot")
@@ -259,8 +283,10 @@ class DiskMoves:
             try:
                 self._store_volume(guest, job.copy)
             finally:
-                self._set_source_aside(spec.uuid, job.copy.name, job.source_pool)
+                may_resume = self._show_switch(spec.uuid, job.copy, job.source_pool)
             spec.fault("worker_after_source_set_aside")
+        if may_resume:
+            end_pause(lib, holder, held=True)
         _write_note(lib, holder, None)
         if job.holder != spec.uuid:
             destroy(lib, holder)
@@ -273,20 +299,34 @@ class DiskMoves:
             set_volume(element, disk.volume)
             guest.connect().defineXML(self._with_owners(guest, stored, disk.pool))
 
-    @shared_listings()
-    def _set_source_aside(self, uuid: str, name: str, pool: str, *, may_have_left: bool = False) -> None:
-        """A pool that fails must not hold up the guest that has left it.
+    def _show_switch(self, uuid: str, copy: DefinedDisk, source_pool: str) -> bool:
+        """Do steps 5 and 6. False: an evacuation could still boot the source."""
+        pools = self.storage.pools
+        is_aside = self._set_source_aside(uuid, copy.name, source_pool)
+        if pools.is_shared(copy.pool):
+            try:
+                pools.require_online(copy.pool)
+                switch_signs.mark(self.storage.volumes(uuid, copy.pool), copy.name)
+            except (OSError, StorageOffline) as error:
+                _log.warning("disk_move.target_not_marked", instance_id=uuid, reason=str(error))
+        return is_aside or not pools.is_shared(source_pool)
 
-        `may_have_left`: an evacuation may have taken the source meanwhile, on the admin's word.
+    @shared_listings()
+    def _set_source_aside(self, uuid: str, name: str, pool: str, *, may_have_left: bool = False) -> bool:
+        """False: the source stays. A pool that fails must not hold up the move out of it.
+
+        `may_have_left`: an evacuation may have taken the source meanwhile.
         """
         try:
             self.storage.pools.require_online(pool)
             if may_have_left and self.storage.markers(uuid, pool).foreign_keys():
-                return
+                return False
             self.storage.require_unlocked(uuid, [pool], name)
             StaleCopy(self.storage.volumes(uuid, pool), name).set_aside()
         except (OSError, HypervisorError, StorageOffline) as error:
             _log.warning("disk_move.source_stays", instance_id=uuid, reason=str(error))
+            return False
+        return True
 
     def _redo_lost_switch(self, guest: Any, name: str) -> None:
         """libvirt does not sync the folder of its definitions. The source's absence proves the switch."""
@@ -358,12 +398,16 @@ class DiskMoves:
         target = note.attrib["target"]
         if any(mirror.target == target for mirror in mirrors_of(guest).values()):
             guest.blockJobAbort(target)  # libvirt refuses this during a pivot
+        moved = self._moved_disks(uuid, live_tree(guest))
+        may_resume = not moved
         try:
-            for disk in self._moved_disks(uuid, live_tree(guest)):
-                self._set_source_aside(uuid, disk.name, disk.pool)
-                self._store_volume(guest, replace(disk, pool=self.storage.pool_of(uuid, disk.volume) or disk.pool))
+            for disk in moved:  # at most one
+                copy = replace(disk, pool=self.storage.pool_of(uuid, disk.volume) or disk.pool)
+                may_resume = self._show_switch(uuid, copy, disk.pool)
+                self._store_volume(guest, copy)
         finally:
-            end_pause(lib, guest, held=True)
+            if may_resume:
+                end_pause(lib, guest, held=True)
         _write_note(lib, guest, None)
 
     @shared_listings(anew=True)

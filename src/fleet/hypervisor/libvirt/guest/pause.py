@@ -26,7 +26,7 @@ _log = get_logger(__name__)
 
 @contextmanager
 def paused(lib: Any, domain: Any, *, held: bool = False) -> Iterator[None]:
-    """Use it inside a call to libvirt. A guest that was paused before stays so."""
+    """Use it inside a call to libvirt. A guest that was paused before stays so. The caller ends a held pause."""
     try:
         if domain.state()[0] in {lib.VIR_DOMAIN_RUNNING, lib.VIR_DOMAIN_CRASHED}:  # `end_panic` heeds the mark
             # All processes of a host share this clock, and the mark does not outlast a boot.
@@ -38,7 +38,7 @@ def paused(lib: Any, domain: Any, *, held: bool = False) -> Iterator[None]:
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
             raise HypervisorError(Fault.REFUSED, "the guest was resumed before all disks were copied", transient=True)
     finally:
-        end_pause(lib, domain, held=held)
+        end_pause(lib, domain)
 
 
 def end_pause(lib: Any, domain: Any, *, held: bool = False) -> None:
