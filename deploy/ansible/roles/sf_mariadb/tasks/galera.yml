@@ -5,12 +5,12 @@
   when: inventory_hostname == groups.mariadb[0] and sf_mariadb_hosts | sf_galera_is_new
 
 # Before any restart, because a member with a certificate of a new authority could not join the others.
+# FLUSH SSL also reloads Galera's files.
 - name: Load the certificates and the settings that need no restart
   ansible.builtin.command:
     cmd: "{{ sf_mariadb_client }}"
     stdin: |
       FLUSH LOCAL SSL;
-      SET GLOBAL wsrep_provider_options = 'socket.ssl_reload=1';
       SELECT 'changed' FROM DUAL WHERE @@max_connections <> {{ sf_mariadb_max_connections }};
       SET GLOBAL max_connections = {{ sf_mariadb_max_connections }};
   register: sf_galera_loaded
