@@ -35,6 +35,13 @@
     msg: "{{ inventory_hostname }} is no Galera member. If it was installed anew, name it in sf_galera_lost"
   when: sf_mariadb_host.mode != 'galera'
 
+# The member that starts a cluster contacts no other, and a failed site.yml may have taken it off their lists.
+- name: Give each member the addresses of all
+  ansible.builtin.lineinfile:
+    path: /etc/mysql/mariadb.conf.d/91-fleet-size.cnf
+    regexp: ^wsrep_cluster_address
+    line: wsrep_cluster_address = {{ sf_galera_cluster_address }}
+
 - name: Start a cluster, unless one runs
   when: sf_mariadb_hosts.values() | selectattr('in_cluster') | list == []
   block:

@@ -8,6 +8,7 @@ sf_mariadb_state: "{{ sf_mariadb_probe.stdout | from_yaml }}"
 sf_galera_tool: /usr/local/sbin/sf-galera
 sf_galera_tls: /etc/mysql/galera
 sf_galera_hosts: "{{ groups.mariadb | map('extract', sf_addresses) | map('sf_url_host') | list }}"
+sf_galera_cluster_address: "gcomm://{{ sf_galera_hosts | sort | product([4567]) | map('join', ':') | join(',') }}"
 sf_galera_own_host: "{{ sf_addresses[inventory_hostname] | sf_url_host }}"
 sf_galera_lost_hosts: "{{ sf_galera_lost | string | split(',') | map('trim') | select | list }}"
 # What preflight.yml found on the servers of this run, by host.
