@@ -32,8 +32,11 @@ class VariableCopies:
 
     def files_of_running_guests(self) -> list[WatchedFile]:
         running = partial(self._link.definitions, flags=self._link.libvirt.VIR_CONNECT_LIST_DOMAINS_RUNNING)
-        definitions = filter(self._needs_copies, self._link.call(running))
-        return [WatchedFile(one.domain.uuid, Path(one.nvram), one.domain.pool) for one in definitions]
+        return [
+            WatchedFile(definition.domain.uuid, Path(definition.nvram), definition.domain.pool)
+            for definition in self._link.call(running)
+            if self._needs_copies(definition)
+        ]
 
     def copy_if_running(self, uuid: str) -> bool:
         """False: the pool may still lack a change. This blocks for as long as a storage hangs."""
