@@ -342,7 +342,7 @@ class GuestVolumes(ABC):
 
     def label_marker(self, marker: str, label: str) -> None:
         """A missing marker stays missing. A pool that `refuses_second_writer` needs no labels."""
-        raise NotImplementedError
+        raise OSError(f"pool {self.pool} keeps no labels")
 
     def marker_has_label(self, marker: str, label: str) -> bool:
         return False
