@@ -47,7 +47,7 @@ def start_device(host, name):
 
 def install(site):
     host = site.hosts["c1"]
-    shutil.copytree(images.further_packages(12, "fence-agents ipmitool openipmi"), host.path("/root/debs"))
+    shutil.copytree(images.further_packages(12, "fence-agents ipmitool snmp openipmi"), host.path("/root/debs"))
     host.run("echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast")
     host.run(ADD_PACKAGES)
     for name in PORTS:
