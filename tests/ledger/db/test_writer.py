@@ -225,23 +225,30 @@ def test_deleted_slots_are_restored_before_next_commit(cluster, connect, name):
 def test_check_under_lock_holds_while_two_members_fight_for_the_role(cluster, connect, name):
     cluster.members[0].sql("INSERT INTO written VALUES ('lock', 0, 0)", database=name)
     count = Sql("SELECT COUNT(*) FROM written")
+    terms = sized(12, soak=120)
 
     def take_next_number(conn):
         LOCK.first(conn, name="lock")
         ADD.run(conn, name=uuid4().hex, part=count.scalar(conn))
+        return EPOCH.scalar(conn)
 
     def run(db):
-        for _ in range(sized(60, soak=600)):
+        writes_by_epoch = Counter()
+        for _ in range(100 * terms):
             with suppress(DatabaseUnavailable):
-                db.unit(take_next_number)
-            time.sleep(0.01)  # lets the rival take over
+                epoch = db.unit(take_next_number)
+                if epoch >= terms:
+                    return
+                writes_by_epoch[epoch] += 1
+                # A takeover loses against each commit of the writer, so the pauses grow until a takeover fits in.
+                time.sleep(0.005 * writes_by_epoch[epoch])
 
     with ThreadPoolExecutor() as threads:
         list(threads.map(run, [connect(member) for member in cluster.members[:2] * 2]))
 
     numbers = Sql("SELECT part FROM written ORDER BY part").scalars(connect())
     assert numbers == list(range(len(numbers)))
-    assert EPOCH.scalar(connect()) > 3
+    assert EPOCH.scalar(connect()) >= terms
 
 
 def test_schema_changes_abort_only_whole_transactions(cluster, connect, name):
