@@ -21,7 +21,7 @@ from fleet.agent.drivers import (
     reservations_of,
     simulated_drivers,
 )
-from fleet.agent.panics import PanicWatch
+from fleet.agent.panic_watch import PanicWatch
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths

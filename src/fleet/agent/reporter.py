@@ -22,7 +22,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Final
 
-from fleet.agent import panics
+from fleet.agent import panic_watch
 from fleet.agent.attempt import WorkerContext
 from fleet.agent.domain_reports import INTERVAL_SECONDS, RETRY_SECONDS, Comparison
 from fleet.agent.guests import GuestWatcher
@@ -188,7 +188,7 @@ class Reporter:
         self._report_at = self._clock() + self._backoff.failed()
         self._is_spread = False
         with suppress(HypervisorError):
-            panics.resume_unreported(self._driver)
+            panic_watch.resume_unreported(self._driver)
 
     def _is_new_problem(self, problem: str) -> bool:
         is_new = problem != self._problem

@@ -1,6 +1,6 @@
 """What workers, hosts and guests do, and how they fail."""
 
-from fleet.agent.panics import PanicWatch
+from fleet.agent.panic_watch import PanicWatch
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.update import InstanceUpdate
 from fleet.services.operations.update import update_instance

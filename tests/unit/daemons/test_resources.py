@@ -1,10 +1,12 @@
 """The start of `sf-resources`."""
 
+import subprocess
+import sys
 from threading import Event
 from unittest.mock import Mock
 
 from daemons import resources
-from fleet.agent import panics
+from fleet.agent import panic_watch
 from fleet.agent.sampler import RealNode
 from fleet.model.domain import DomainState
 from fleet.model.pool_setting import RbdLocation
@@ -27,7 +29,7 @@ def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):
     driver.end_panic.side_effect = lambda _uuid, resume: stop.set()
     daemon = Mock(prepared=Mock(RealNode, hypervisor=driver, is_hypervisor=True), once=False, stop=stop)
     daemon.wait_for.side_effect = wait_in_vain
-    monkeypatch.setattr(panics.PanicWatch, "look_seconds", 0.01)
+    monkeypatch.setattr(panic_watch.PanicWatch, "look_seconds", 0.01)
     monkeypatch.setattr(resources, "NodeApiClient", Mock())
 
     resources.serve(Mock(database_url="", node_storage_pools={}), daemon)
@@ -45,3 +47,11 @@ def test_node_with_rbd_watches_for_departures(monkeypatch):
     resources.serve(Mock(database_url="", node_storage_pools={"vms": Mock(RbdLocation)}), daemon)
 
     assert watching.wait(30)
+
+
+def test_daemon_loads_neither_the_scheduler_nor_the_queue():
+    """They would slow its start, and take memory on every hypervisor."""
+    program = "import sys, daemons.resources; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
+
+    assert {"fleet.services.base.context", "redis", "rq"}.isdisjoint(modules)

@@ -7,8 +7,7 @@ from pydantic import Field
 from fleet.ledger.records import backlog
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import FORCED, OperationGroup
-from fleet.services.base.calls import NodeScope, node_call
-from fleet.services.operations.held_operation import Id
+from fleet.services.base.calls import Id, NodeScope, node_call
 
 UUIDS_MAX: Final = 500
 

@@ -21,10 +21,10 @@ from typing import Any, Final
 
 from fleet.model.errors import FleetError
 from fleet.model.operation import LeasedOperation
-from fleet.services.base.calls import NodeCall, NodeScope, node_call
+from fleet.services.base.calls import Id, NodeCall, NodeScope, node_call
 from fleet.services.operations import held_operation
 from fleet.services.operations.create import CreateJob
-from fleet.services.operations.held_operation import Id, LeaseSeconds, Owner, current_kind
+from fleet.services.operations.held_operation import LeaseSeconds, Owner, current_kind
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.preflight import Room, would_proceed
 

@@ -19,10 +19,10 @@ from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import KEEP_DISKS, LeasedOperation, MigrationStep, StoredOperation, WorkResult
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations import displaced_disks
 from fleet.services.operations.displaced_disks import PUT_BACK, Displacement
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
+from fleet.services.operations.held_operation import HeldOperation, Text, operation_call
 
 # The parameters of a clean-up `in_doubt`: the ids of the two nodes that may have the guest.
 ASSUMED: Final = "assumed_node_id"

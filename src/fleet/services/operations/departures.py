@@ -3,8 +3,7 @@
 from fleet.ledger.records import migration, operations
 from fleet.ledger.records.migration import Reservation
 from fleet.model.lifecycle import OperationKind
-from fleet.services.base.calls import Lane, NodeScope, node_call
-from fleet.services.operations.held_operation import Id
+from fleet.services.base.calls import Id, Lane, NodeScope, node_call
 
 
 @node_call("departures.open_copy")

@@ -28,10 +28,10 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, end_as_read, facts_of, operation_call
+from fleet.services.operations.held_operation import HeldOperation, Text, end_as_read, facts_of, operation_call
 from fleet.services.operations.submit import submit
 from fleet.services.scheduling.reschedule import PLACEABLE
 

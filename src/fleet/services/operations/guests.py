@@ -24,9 +24,9 @@ from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
 from fleet.model.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations import end_rescue, power, restart, sleep, snapshot_schedule
-from fleet.services.operations.held_operation import Id, facts_of, record_of
+from fleet.services.operations.held_operation import facts_of, record_of
 from fleet.services.operations.submit import submit
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever

@@ -51,7 +51,7 @@ from fleet.model.request import fields_with
 from fleet.model.request_traits import Domain
 from fleet.model.stored_request import without_fields
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
+from fleet.services.base.calls import CALLS, Id, Lane, NodeCall, NodeScope, P, R, node_call
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations import moved_networks
 from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
@@ -98,7 +98,6 @@ def _cut_details(details: Mapping[str, Any]) -> Mapping[str, Any]:
 Details = Annotated[Mapping[str, Any], AfterValidator(_cut_details)]
 LeaseSeconds = Annotated[float, Field(ge=LEASE_SECONDS_MIN, le=LEASE_SECONDS_MAX)]
 Text = Annotated[str, AfterValidator(_cut_text)]
-Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
 Owner = Annotated[str, Field(pattern="^[ -~]{1,100}$")]
 
 

@@ -71,7 +71,7 @@ from fleet.model.operation import (
 from fleet.model.request import Reason
 from fleet.model.task import PARALLEL, Move, Task
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import Lane, NodeScope, node_call
+from fleet.services.base.calls import Id, Lane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.operations import addresses, clean, hardware_moves, moved_networks, stalls
@@ -80,7 +80,6 @@ from fleet.services.operations.held_operation import (
     CANCELLED,
     Definition,
     HeldOperation,
-    Id,
     Text,
     facts_of,
     interruption,

@@ -45,10 +45,10 @@ from fleet.model.disks import Disk
 from fleet.model.errors import FencedOff, Forbidden
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import RECOVERY, Interruption, WorkResult
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations import clean, guests
 from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, interruption_of, job_for
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, end_as_read, facts_of, operation_call
+from fleet.services.operations.held_operation import HeldOperation, Text, end_as_read, facts_of, operation_call
 from fleet.services.operations.power import POWERED
 from fleet.services.operations.repair_disks import is_repaired_too_often
 from fleet.services.operations.submit import TRIES_MAX, submit

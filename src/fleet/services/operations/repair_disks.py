@@ -22,10 +22,10 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import RECOVERY, WorkResult
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations import guests
 from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, job_for
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, end_as_read, operation_call
+from fleet.services.operations.held_operation import HeldOperation, Text, end_as_read, operation_call
 from fleet.services.operations.power import POWERED
 from fleet.services.operations.submit import submit
 

@@ -30,7 +30,7 @@ from fleet.model.request import CPUS_MAX, PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size, smaller
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.features import require_feature
@@ -40,7 +40,6 @@ from fleet.services.operations.held_operation import (
     BEING_DELETED,
     GONE,
     HeldOperation,
-    Id,
     Text,
     current_kind,
     operation_call,

@@ -14,8 +14,8 @@ from fleet.model.idleness import AwakeInstance
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import NodeScope, node_call
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, facts_of, operation_call
+from fleet.services.base.calls import Id, NodeScope, node_call
+from fleet.services.operations.held_operation import HeldOperation, Text, facts_of, operation_call
 from fleet.services.operations.power import RESULTS
 from fleet.services.operations.submit import submit
 

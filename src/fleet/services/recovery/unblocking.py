@@ -14,9 +14,8 @@ from fleet.model.blocks import Block, BlockState
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import AFTER_RESTART
-from fleet.services.base.calls import Lane, NodeScope, node_call
+from fleet.services.base.calls import Id, Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations.held_operation import Id
 from fleet.services.operations.node_queries import ask_node
 from fleet.services.operations.submit import submit
 from fleet.services.recovery import fencing
