@@ -1,4 +1,7 @@
-"""A rebalance of 1,000 simulated nodes with real daemons, while instances are created and deleted."""
+"""A rebalance of 1,000 simulated nodes with real daemons, while instances are created and deleted.
+
+Run it on an idle machine. The deletes keep their rate, so a starved rebalance loses most instances before they move.
+"""
 
 import statistics
 import threading
