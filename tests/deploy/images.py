@@ -130,6 +130,7 @@ def further_packages(release: int, names: str) -> Path:
             "Dir::Cache": folder,
             "Dir::Cache::archives": folder,
             "APT::Sandbox::User": "root",
+            "Debug::NoLocking": "true",  # apt would lock the shared root, which it only reads
         }
         apt = ("apt-get", "-qq", *(f"-o{name}={value}" for name, value in options.items()))
         download(*apt, "update")
