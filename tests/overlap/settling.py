@@ -24,9 +24,10 @@ from fleet.services.operations.held_operation import has_own_disk, record_of
 from tests.overlap import choices, leftovers
 from tests.overlap.hosts import LOCKED
 from tests.overlap.steps.backups import delete_domain, rebuild_ledger
-from tests.overlap.steps.base import Impossible
+from tests.overlap.steps.base import Impossible, instance_named
 from tests.overlap.steps.instances import delete, update
 from tests.overlap.steps.nodes import power_on, regain_storage, run, start_worker, transfer
+from tests.overlap.steps.operators import correct_size
 from tests.overlap.steps.reconciler import lead, reconcile, wait
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
@@ -35,6 +36,8 @@ from tests.overlap.world import World
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
 WAY_OUT_PAUSES_SECONDS = (0, 6, 20, 6, 70, 6, 70, 6, 6)  # past leases and back-offs, but not the deadlines
 NO_WAY_OUT = "a forced stop or a cancel waits for an offline storage"
+POOL_SIZE = """SELECT limit_disk_gb AS size_gb FROM scheduler_node_capacity WHERE node_id = ?1 AND ?2 = 'default'
+    UNION ALL SELECT total FROM node_resources WHERE node_id = ?1 AND name = 'pool/' || ?2"""
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
     "node_resources": ("used",),
@@ -60,6 +63,7 @@ def settle_and_check(world: World) -> dict[str, str]:
     if world.was_restored and choices.registered_nodes(world):
         rebuild_ledger(world)
         settle(world)
+    _correct_oversized_disks(world)
     settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
     if world.was_restored:  # the other checks need the history that the ledger has lost
         _delete_everything(world)
@@ -67,6 +71,17 @@ def settle_and_check(world: World) -> dict[str, str]:
         _check_and_delete(world, settled)
     leftovers.check_all_are_listed(world)
     return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
+
+
+def _correct_oversized_disks(world: World) -> None:
+    """fleet only reports a disk that was grown by hand beyond its whole pool. The operator must confirm that size."""
+    for name in choices.guests_with_false_size(world):
+        instance = instance_named(world, name)
+        real_gb = world.nodes[instance.node].host.disk_gb(instance.uuid)
+        for pool in world.db.rows(POOL_SIZE, instance.node_id, instance.pool):
+            if real_gb > pool["size_gb"]:
+                correct_size(world, name)
+                settle(world)
 
 
 def _check_and_delete(world: World, settled) -> None:

@@ -55,3 +55,8 @@ def test_a_disk_that_was_grown_by_hand_can_move_after_its_correction():
         migrate a n2
     """)
     assert settled == {"a": "running on n2"}
+
+
+def test_a_disk_that_was_grown_beyond_its_node_is_charged_once_the_operator_confirms_it():
+    settled = play(CREATED + "grow_disk a\n" * 12)
+    assert settled == {"a": "running on n1"}
