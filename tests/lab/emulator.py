@@ -1,5 +1,6 @@
-"""The emulator: Debian 13's QEMU, unpacked into the cache with its libraries, and with two faults patched."""
+"""The emulator: Debian 13's QEMU, unpacked into the cache with its libraries, and with three faults patched."""
 
+import re
 import struct
 from pathlib import Path
 
@@ -11,6 +12,8 @@ CALL = struct.Struct("<Bi")  # x86: the opcode, and the distance from the next i
 CALL_OPCODE = 0xE8
 RETURN_TRUE = bytes.fromhex("b801000000")  # mov $1, %eax; as long as a call
 RETURN = bytes.fromhex("f30f1efac3")  # endbr64; ret
+STORE_VECTOR = re.compile(rb"\x89\xb3..\xff\xff", re.DOTALL)  # mov %esi, -N(%rbx); CPUState lies before the registers
+NO_OPERATION = bytes.fromhex("660f1f440000")  # as long as that store
 
 
 def folder() -> Path:
@@ -19,8 +22,9 @@ def folder() -> Path:
         program = root / "usr/bin/qemu-system-x86_64"
         remove_lock_assertion(program)
         remove_write_to_first_processor(program)
+        remove_second_delivery(program)
 
-    return cached("emulators", f"{OPTIONS} {RETURN_TRUE.hex()} {RETURN.hex()}", build)
+    return cached("emulators", f"{OPTIONS} {RETURN_TRUE.hex()} {RETURN.hex()} {NO_OPERATION.hex()}", build)
 
 
 def command(program: str) -> tuple[str | Path, ...]:
@@ -36,16 +40,7 @@ def remove_lock_assertion(program: Path) -> None:
     OVMF writes CR8 at the end of each interrupt. If KVM has the next one pending by then, QEMU 10.0 raises it from
     `helper_write_crN` without the lock, and aborts. Its VMRUN sets the same flag without the lock, too.
     """
-    addresses = addresses_in(program)
-    start = addresses["tcg_handle_interrupt"]
-    code = bytearray(program.read_bytes())
-    for offset in range(start, start + 32):
-        opcode, distance = CALL.unpack_from(code, offset)
-        if opcode == CALL_OPCODE and offset + CALL.size + distance == addresses["bql_locked"]:
-            code[offset : offset + CALL.size] = RETURN_TRUE
-            program.write_bytes(code)
-            return
-    raise AssertionError(f"tcg_handle_interrupt in {program} has changed; see whether it still needs this patch")
+    overwrite(program, call_in(program, "tcg_handle_interrupt", "bql_locked", within_bytes=32), RETURN_TRUE)
 
 
 def remove_write_to_first_processor(program: Path) -> None:
@@ -55,10 +50,36 @@ def remove_write_to_first_processor(program: Path) -> None:
     without a lock. That can undo the first one's switch of nested paging at VMRUN or #VMEXIT. The flag that it clears
     serves only the FPU error handling of DOS.
     """
-    start = addresses_in(program)["cpu_clear_ignne"]
+    overwrite(program, addresses_in(program)["cpu_clear_ignne"], RETURN)
+
+
+def remove_second_delivery(program: Path) -> None:
+    """Keep VMRUN from storing an injected interrupt in `exception_index`, so that nested guests do not deadlock.
+
+    VMRUN delivers the interrupt itself, and never clears that field. If another thread wakes the processor before the
+    next #VMEXIT, the guest gets the vector again as an exception, even while it has disabled interrupts.
+    """
+    call = call_in(program, "helper_vmrun", "do_interrupt_x86_hardirq", within_bytes=4096)
+    store = STORE_VECTOR.search(program.read_bytes(), call - 64, call)
+    assert store, f"helper_vmrun in {program} has changed; see whether it still needs its patch"
+    overwrite(program, store.start(), NO_OPERATION)
+
+
+def call_in(program: Path, caller: str, callee: str, *, within_bytes: int) -> int:
+    """Return the offset of the first such call."""
+    addresses = addresses_in(program)
+    code = program.read_bytes()
+    for offset in range(addresses[caller], addresses[caller] + within_bytes):
+        opcode, distance = CALL.unpack_from(code, offset)
+        if opcode == CALL_OPCODE and offset + CALL.size + distance == addresses[callee]:
+            return offset
+    raise AssertionError(f"{caller} in {program} has changed; see whether it still needs its patch")
+
+
+def overwrite(program: Path, offset: int, code: bytes) -> None:
     with program.open("r+b") as file:
-        file.seek(start)
-        file.write(RETURN)
+        file.seek(offset)
+        file.write(code)
 
 
 def addresses_in(program: Path) -> dict[str, int]:
