@@ -31,7 +31,9 @@ def possible_use(paths: Iterable[Path]) -> str | None:
         except PermissionError:
             # libvirt gives a disk to QEMU's user for as long as its guest runs, and then to root.
             if path.stat().st_uid != _ROOT_UID:
-                return f"{path.name} may be locked, and the admin must let the worker read it to find out"
+                return (
+                    f"{path.name} may be locked, and the worker cannot find out until the admin runs `chmod g+r` on it"
+                )
     return None
 
 

@@ -16,6 +16,7 @@ from fleet.hypervisor.libvirt.disks.snapshot import SOCKETS_FOLDER
 from fleet.model.disks import Disk
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
+from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from tests.hypervisor import unprivileged_worker
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
@@ -29,6 +30,7 @@ pytestmark = pytest.mark.system
 BOOT_SECONDS_MAX = 120
 QEMU_ID = 64055
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
+FORK_UUID = "8d1c7b1e-0000-4000-8000-000000000002"
 
 NETWORK = """
 <network>
@@ -116,6 +118,26 @@ def test_no_host_takes_shared_files_from_a_guest(host_packages, hosts_folder, ti
         first.start(UUID)
         assert owners() == {(0, QEMU_ID)}
         assert read_variables(disk.parent)
+
+
+@pytest.mark.parametrize("source_runs", [True, False])
+def test_disks_of_a_fork_on_shared_storage_stay_with_the_worker(host_packages, hosts_folder, source_runs):
+    load_binding(host_packages)
+    shared = hosts_folder / "node"
+    with system_libvirt(host_packages, hosts_folder) as (_, uri):
+        driver = open_driver(uri, shared, migration_uri=uri, shared=shared, fast=marked_pool(shared / "fast", "nfs-2"))
+        source = DomainSpec(
+            uuid=UUID, name="web", cpus=1, memory_mb=96, disk_gb=1, data_disks=(Disk("data", 1, "fast"),)
+        )
+        driver.create(source)
+        if not source_runs:
+            driver.stop(UUID, force=True)
+
+        driver.copy_disk(UUID, replace(source, uuid=FORK_UUID, name="twin"), no_progress, never)
+
+    copies = [shared / "guests" / FORK_UUID / "disk.raw", shared / "fast" / FORK_UUID / "data.data.qcow2"]
+    assert [(copy.stat().st_uid, copy.stat().st_gid) for copy in copies] == [(0, QEMU_ID)] * 2
+    assert [copy.stat().st_mode & 0o777 for copy in copies] == [0o660] * 2
 
 
 def test_guest_on_nat_network_has_address(

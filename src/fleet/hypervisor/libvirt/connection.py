@@ -47,6 +47,7 @@ from fleet.time_limit import in_thread
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 15.0
+DISK_CALL_SECONDS: Final = 90.0  # a step in the copy or replacement of disks
 COPY_SECONDS: Final = 365 * 86_400  # a call's limit cannot grow, so the caller of a copy keeps a `CopyDeadline`
 CALLS_MAX: Final = 32
 SPARE_PLACES: Final = 2

@@ -17,6 +17,8 @@ OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
 OVERLAY: Final = "disk.qcow2"
 _EMPTY_DISK: Final = "disk.raw"
 IMAGE_DISKS: Final = (OVERLAY, _EMPTY_DISK)
+# libvirt may give a disk to QEMU's user and group. On shared storage the worker is in that group, to read the locks.
+DISK_MODE: Final = 0o640
 _BLANK_BYTES: Final = 4 << Qcow2Header().cluster_bits  # the tables of a disk up to 4 TiB; any write appends to them
 
 
@@ -47,12 +49,17 @@ def all_disk_files(folder: Path) -> list[Path]:
 
 def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
     """A file of an earlier attempt stays, because its guest may be running."""
+
+    def write(temporary: Path) -> None:
+        temporary.chmod(DISK_MODE)
+        if path.name == _EMPTY_DISK:
+            os.truncate(temporary, size_gb * GIB)
+        else:
+            write_empty_qcow2(temporary, size_gb * GIB, base)
+
     make_folder(path.parent)
-    if path.name == _EMPTY_DISK:
-        write_once(path, lambda temporary: os.truncate(temporary, size_gb * GIB))
-        return
-    write_once(path, lambda temporary: write_empty_qcow2(temporary, size_gb * GIB, base))
-    if base is None:
+    write_once(path, write)
+    if base is None and path.name != _EMPTY_DISK:
         sync_folder(path.parent)
         sync_folder(path.parent.parent)
 

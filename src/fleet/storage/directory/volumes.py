@@ -15,6 +15,7 @@ from fleet.model.units import GIB
 from fleet.storage.directory import disk_files
 from fleet.storage.directory.aside import AsideFolder
 from fleet.storage.directory.disk_files import (
+    DISK_MODE,
     IMAGE_DISKS,
     OWN_DISK,
     all_disk_files,
@@ -109,6 +110,7 @@ class DirectoryVolumes(GuestVolumes):
         path = Path(volume.location)
         temporary = path.with_name(f"{uuid4()}.new")
         write_empty_qcow2(temporary, size_gb * GIB, volume.base)
+        temporary.chmod(DISK_MODE)
         rename_durably(temporary, path)
 
     def require_room(self, size_bytes: int, reserved_bytes: int, content: str) -> None:
@@ -140,6 +142,7 @@ class DirectoryVolumes(GuestVolumes):
         temporary = self.folder / (tag + _COPY_SUFFIX)
         make_folder(self.folder)
         temporary.touch()
+        temporary.chmod(DISK_MODE)
         final = Volume.of_file(path, original.base, direct_io=_allows_direct_io(temporary, original.base))
         return PendingVolume(replace(final, location=str(temporary)), final, is_formatted=False)
 
@@ -161,6 +164,7 @@ class DirectoryVolumes(GuestVolumes):
         unpack_disk(file, self.pool, reserved_bytes, progress, cancelled)
         if virtual_bytes(file) < disk.size_gb * GIB:
             qemu_img.grow(file, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
+        file.chmod(DISK_MODE)
         path = path_for(self.folder, disk.name, own_disk=True, base=None)
         final = Volume.of_file(path, direct_io=allows_direct_io(file))
         return PendingVolume(replace(final, location=str(file)), final)

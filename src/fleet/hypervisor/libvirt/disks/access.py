@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
+from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.disk_rules import lacks_file
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
@@ -14,6 +15,7 @@ from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
+from fleet.hypervisor.libvirt.xml.elements import add
 from fleet.model.driver_errors import StorageOffline, unfit_request
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
@@ -113,3 +115,11 @@ class DiskAccess:
             if self.storage.shares_folder(uuid, pool):
                 xml = owners.keep_owners(xml, self.storage.volumes(uuid, pool).folder, host)
         return xml
+
+    def keep_owner_of_mirror(self, target: ET.Element, uuid: str, pool: str, host: Host) -> ET.Element:
+        """`keep_owners`, for the target of a block copy into this guest's folder."""
+        wrapper = ET.Element("domain")
+        add(wrapper, "devices").append(target)
+        xml = self.keep_owners(ET.tostring(wrapper, encoding="unicode"), uuid, [pool], host)
+        [labelled] = ET.fromstring(xml).findall("devices/disk")  # noqa: S314 - fleet wrote it
+        return labelled

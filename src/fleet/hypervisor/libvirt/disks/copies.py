@@ -1,6 +1,6 @@
 """The part of the libvirt driver that copies disks: for a fork, to a snapshot, and from one."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
 from fleet.model.progress import Cancelled, Progress
 from fleet.storage.guests import GuestStorage
+from fleet.storage.pool import GuestVolumes
 from fleet.storage.transit import TransitFolders
 
 
@@ -43,7 +44,7 @@ class GuestCopies:
         self._require_reserved_disks(source, spec)
         self.storage.begin_create(spec.uuid, spec.pools)
         disks = [disk for disk in spec.disks if disk.size_gb]
-        copy = DiskCopy(self.link, self.storage, volumes, self.confinement.read_shared_cpus().cpus)
+        copy = replace(self._fork(spec.uuid, volumes), reader_cpus=self.confinement.read_shared_cpus().cpus)
         copy.run(source, disks, self.images.reservation_bytes, progress, cancelled)
         variables = firmware.read_variables(self.storage.variables_folder(source, spec.disks))
         if variables is not None:
@@ -99,7 +100,10 @@ class GuestCopies:
 
     def abandon_fork(self, uuid: str, pools: Collection[str]) -> None:
         """End an unfinished `copy_disk` into the pools that `delete` is about to clear."""
-        DiskCopy(self.link, self.storage, self.storage.online(uuid, pools)).abandon()
+        self._fork(uuid, self.storage.online(uuid, pools)).abandon()
+
+    def _fork(self, uuid: str, volumes: Mapping[str, GuestVolumes]) -> DiskCopy:
+        return DiskCopy(link=self.link, storage=self.storage, access=self.access, uuid=uuid, volumes=volumes)
 
     def _require_reserved_disks(self, source: str, fork: DomainSpec) -> None:
         definition = self.link.on_domain(source, self.link.definition)

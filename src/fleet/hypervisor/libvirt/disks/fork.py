@@ -20,7 +20,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.mirrors import Mirror, begin_mirror, ended_early, mirror_progress, mirrors_of
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, title_of
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
@@ -37,7 +38,6 @@ from fleet.time_limit import in_thread
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.25
-CALL_SECONDS: Final = 90.0
 CAPTURE_SECONDS: Final = 20.0  # less than PAUSE_SECONDS_MAX, after which any process resumes the guest
 
 
@@ -72,10 +72,12 @@ class _Attempt(NamedTuple):
         return f"{READER_PREFIX}from-{self.source}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DiskCopy:
     link: LibvirtConnection
     storage: GuestStorage
+    access: DiskAccess
+    uuid: str  # of the fork
     volumes: Mapping[str, GuestVolumes]  # of the fork, by pool
     reader_cpus: str = ""  # a CPU list; empty: all
 
@@ -150,7 +152,7 @@ class DiskCopy:
                 volumes.discard_copy(tag)
 
     def _ask_qemu(self, source: str, action: Callable[[Any], T]) -> T:
-        return self.link.call(action, CALL_SECONDS, lane=Lane.GUEST, uuid=source)
+        return self.link.call(action, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=source)
 
     def _begin(
         self,
@@ -167,11 +169,18 @@ class DiskCopy:
         for domain, held in opened:
             mirrored = [disk for disk in held if disk.name not in clones]
             for disk in mirrored:
-                _begin_mirror(lib, domain, disk, copies[disk.name])
+                self._begin_mirror(domain, disk, copies[disk.name])
             locations = [copies[disk.name].temporary.location for disk in mirrored]
             held_clones = [clones[disk.name] for disk in held if disk.name in clones]
             jobs.append(_Job(domain.UUIDString(), locations, held_clones))
         return jobs
+
+    def _begin_mirror(self, domain: Any, disk: DefinedDisk, copy: PendingVolume) -> None:
+        lib = self.link.libvirt
+        host = self.link.host(domain.connect())
+        element = self.access.keep_owner_of_mirror(volume_element(copy.temporary), self.uuid, disk.pool, host)
+        shares_base = copy.final.base == disk.volume.base
+        begin_mirror(lib, domain, disk.target, element, shares_base=shares_base, is_formatted=copy.is_formatted)
 
     def _advance(self, connection: Any, jobs: Sequence[_Job]) -> ProgressReport | None:
         """Return the progress, or take the instant and return None if all mirrors have caught up."""
@@ -209,7 +218,7 @@ class DiskCopy:
                         if attempt.key in location:
                             domain.blockJobAbort(mirror.target)
 
-        self.link.call(end_mirrors, CALL_SECONDS, lane=Lane.STEER, uuid=attempt.source)
+        self.link.call(end_mirrors, DISK_CALL_SECONDS, lane=Lane.STEER, uuid=attempt.source)
 
 
 def _capture(clones: Iterable[Clone]) -> None:
@@ -228,12 +237,6 @@ def _fill(clone: Clone, name: str, progress: Progress, cancelled: Cancelled) -> 
 
     watch(0)
     clone.fill(watch)
-
-
-def _begin_mirror(lib: Any, domain: Any, disk: DefinedDisk, copy: PendingVolume) -> None:
-    element = volume_element(copy.temporary)
-    shares_base = copy.final.base == disk.volume.base
-    begin_mirror(lib, domain, disk.target, element, shares_base=shares_base, is_formatted=copy.is_formatted)
 
 
 def _mirrors_to(domain: Any, copies: Sequence[str]) -> list[Mirror]:

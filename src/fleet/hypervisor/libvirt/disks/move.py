@@ -37,7 +37,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.disk_rules import spare_in_use
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.disks import changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
@@ -55,7 +55,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
     location_in,
     set_volume,
 )
-from fleet.hypervisor.libvirt.xml.elements import add, metadata_of
+from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import (
@@ -79,7 +79,6 @@ from fleet.telemetry import get_logger, logged_errors
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.5
-CALL_SECONDS: Final = 90.0
 _NAMESPACE: Final = "urn:fleet:disk-move"
 
 _log = get_logger(__name__)
@@ -176,7 +175,7 @@ class DiskMoves:
             except self.link.libvirt.libvirtError as error:  # libvirt has many codes for a QEMU that has just ended
                 raise HypervisorError(Fault.REFUSED, f"libvirt: {error}", transient=True) from error
 
-        return self.link.call(run, CALL_SECONDS, lane=lane, uuid=uuid)
+        return self.link.call(run, DISK_CALL_SECONDS, lane=lane, uuid=uuid)
 
     def _begin(self, guest: Any, spec: DiskMoveSpec, reserved_bytes: int, reader_cpus: str) -> _Job:
         lib = self.link.libvirt
@@ -195,7 +194,9 @@ class DiskMoves:
                 holder = self._buffered_reader(guest, holder, original, spec, reader_cpus)
                 _write_note(lib, holder, note)
             copy = replace(original, pool=spec.disk.pool, volume=volume)
-            element = self._element_for(guest, copy)
+            # The pivot takes the base and the labels of this element into the definition.
+            host = self.link.host(guest.connect())
+            element = self.access.keep_owner_of_mirror(disk_element(copy), spec.uuid, copy.pool, host)
             shares_base = volume.base == original.volume.base
             begin_mirror(lib, holder, original.target, element, shares_base=shares_base, is_formatted=True)
         except Exception:
@@ -211,14 +212,6 @@ class DiskMoves:
         destroy(self.link.libvirt, holder)
         buffered = replace(original, volume=replace(original.volume, direct_io=False))
         return start_reader(self.link.libvirt, guest, [buffered], _reader_name(spec.uuid), cpus)
-
-    def _element_for(self, guest: Any, copy: DefinedDisk) -> ET.Element:
-        """The pivot takes the base and the labels of this element into the definition."""
-        wrapper = ET.Element("domain")
-        add(wrapper, "devices").append(disk_element(copy))
-        labelled = ET.fromstring(self._with_owners(guest, wrapper, copy.pool))  # noqa: S314 - fleet wrote it
-        [element] = labelled.findall("devices/disk")
-        return element
 
     @shared_listings()
     def _create_target(self, spec: DiskMoveSpec, original: DefinedDisk, size_bytes: int, reserved_bytes: int) -> Volume:

@@ -27,8 +27,7 @@ from typing import Any
 from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
-from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, UefiFiles, domain_xml
@@ -78,7 +77,7 @@ class DiskInstall:
             put_in_place = partial(self._put_in_place, swap=swap, received=received, image=image)
             with file_errors("the snapshot cannot be put in place"):
                 # The lane keeps a start of the guest out until the call has ended.
-                self.link.call(put_in_place, CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
+                self.link.call(put_in_place, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
             with file_errors("an earlier restore cannot be removed", Fault.UNFINISHED, transient=True):
                 for earlier in superseded:
                     earlier.remove()
@@ -138,7 +137,7 @@ class DiskInstall:
         folder = self._transit.folder(self._root_volumes.pool)
         if self.source.variables is not None:
             receive_file(self.source.variables, folder / VARIABLES, no_progress, cancelled)
-        host = self.link.call(self.link.host, CALL_SECONDS)
+        host = self.link.call(self.link.host, DISK_CALL_SECONDS)
         return prepare_uefi(folder, self.spec, host, self.firmware_descriptors)
 
     def _put_in_place(self, connection: Any, swap: DiskSwap, received: _Received, image: CachedFiles | None) -> None:

@@ -23,8 +23,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut, SizeCheck
 from fleet.hypervisor.libvirt.boot import firmware
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
-from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
@@ -103,7 +102,7 @@ class DiskExport:
                     copies[disk.name] = self.transit.new_file(".qcow2", disk.pool)
                 watch(0, 0)
                 begin = partial(self._begin, disks=disks)
-                seconds = CALL_SECONDS + self.freeze_seconds
+                seconds = DISK_CALL_SECONDS + self.freeze_seconds
                 moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = self._copy_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
                 for number, name in enumerate(names):
@@ -218,7 +217,7 @@ class DiskExport:
             return True
 
         deadline = time.monotonic() + ABORT_SECONDS
-        while not self.link.call(end, CALL_SECONDS, lane=Lane.STEER, uuid=self.uuid):
+        while not self.link.call(end, DISK_CALL_SECONDS, lane=Lane.STEER, uuid=self.uuid):
             if time.monotonic() > deadline:
                 raise HypervisorError(Fault.TIMED_OUT, f"QEMU did not end its backup job within {ABORT_SECONDS:g} s")
             time.sleep(POLL_SECONDS)

@@ -8,8 +8,7 @@ from typing import Any
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
-from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
@@ -49,7 +48,7 @@ class GuestSwaps:
 
     def settle(self, swap: DiskSwap) -> None:
         """Complete a committed swap, and remove any other. The lane waits for a call that is still at work on it."""
-        self.link.call(partial(self._settle, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+        self.link.call(partial(self._settle, swap=swap), DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
 
     def give_up(self, name: str) -> None:
         """Remove a swap from all its pools; REFUSED if it can still be completed."""
@@ -63,7 +62,7 @@ class GuestSwaps:
 
         for swap in self.unfinished():
             if swap.name == name:
-                self.link.call(partial(remove, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+                self.link.call(partial(remove, swap=swap), DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
 
     def carry_out(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
         """Commit and complete a staged swap, inside a call to libvirt."""
