@@ -59,7 +59,7 @@
     # With --check the target does not exist yet.
     force: "{{ ansible_check_mode }}"
 
-# A pool that is missing or hangs stays offline, and must not hold up a roll-out. So no other task touches its folder.
+# A pool that is missing or hangs stays offline, and must not hold up a roll-out. So each use of it has a time limit.
 - name: Prepare and mark the storage pools
   ansible.builtin.command:
     argv: >-

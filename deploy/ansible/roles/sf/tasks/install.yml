@@ -128,6 +128,10 @@
   ansible.builtin.import_tasks: snapshot_sockets.yml
   when: sf_has_libvirt
 
+- name: Prepare for the check of locks on shared storage
+  ansible.builtin.import_tasks: open_disks.yml
+  when: sf_has_libvirt and sf_shares_storage
+
 - name: Clean up after libvirt
   ansible.builtin.import_tasks: tidy_libvirt.yml
   when: sf_has_libvirt
