@@ -89,6 +89,40 @@ def test_fork_and_restore_show_one_moment(lab, db):
     lab.fleet("snapshot delete midway")
 
 
+@pytest.mark.parametrize(("name", "own_pool"), [("local", "bulk"), ("root", "default")])
+def test_disk_moves_to_another_pool_and_back_without_losing_a_block(lab, db, name, own_pool):
+    blocks = NumberedBlocks(db.run, DISKS)
+    boot_id = db.boot_id()
+    blocks.start(blocks.moment())
+    in_fast = f"find /srv/nfs-2/{db.uuid} -name 'disk.*' -o -name 'data.local.*'"
+
+    lab.complete(f"instance disk move db {name} --pool fast")
+    assert len(lab.server.run(in_fast).split()) == 1
+    blocks.advance()
+    lab.complete(f"instance disk move db {name} --pool {own_pool}")
+
+    written = blocks.stop()
+    assert blocks.moment() == written
+    assert db.boot_id() == boot_id
+    assert lab.server.run(in_fast) == ""
+
+
+def test_rescue_system_repairs_a_disk_of_the_guest(lab, db):
+    db.write("broken")
+    lab.complete("instance stop db")
+
+    lab.complete("instance rescue db --image tiny")
+    wait_for(lambda: db.run("hostname", check=False) == "rescue-db", "the rescue system answers")
+    wait_for(lambda: db.run("ls /dev/disk/by-id/virtio-root", check=False), "it finds the guest's root disk")
+    db.run("set -e; mkdir /own; mount /dev/disk/by-id/virtio-root /own; echo repaired >/own/note; umount /own")
+    lab.complete("instance stop db")
+    lab.complete("instance start db")
+
+    db.wait_for_boot()
+    assert db.read() == "repaired"
+    assert lab.server.run("find /srv/nfs-1 -name 'rescue.*'") == ""
+
+
 def test_unmounted_pool_is_offline_until_it_returns(lab, db):
     idle = lab.h2 if db.qemu_pid(lab.h1) else lab.h1
     in_fast = f"--node {idle.name} --data-disk data,size=1G,pool=fast"
