@@ -3,6 +3,7 @@ set -eu
 
 for domain in "$1"/*.xml; do
     [ -e "$domain" ] || continue
+    grep -q urn:fleet:instance "$domain" || continue
     uuid=$(sed -n 's|^ *<uuid>\(.*\)</uuid>$|\1|p' "$domain")
     sed -n "s|^ *<source file='\([^']*\)'.*|\1|p" "$domain" | while read -r disk; do
         case $disk in
