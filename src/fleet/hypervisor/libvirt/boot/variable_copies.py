@@ -1,4 +1,7 @@
-"""Keeps a guest's UEFI variables current in the pool of its root disk, while QEMU writes them elsewhere.
+"""Keeps a guest's UEFI variables current in the pool of its root disk.
+
+QEMU syncs their file only when the guest pauses or stops. So a change is synced if the file is in that pool, and copied
+there if it is not.
 
 A node can still have the domain of an evacuated guest, whose variables are outdated. So a copy needs a proof:
 
@@ -8,6 +11,7 @@ A node can still have the domain of an evacuated guest, whose variables are outd
 | does not run | the ledger has just said so                   | after the report that its stop or pause causes |
 """
 
+import os
 import threading
 from contextlib import suppress
 from functools import partial
@@ -19,6 +23,7 @@ from fleet.hypervisor.libvirt.boot.variable_watch import WatchedFile
 from fleet.hypervisor.libvirt.connection import CALL_SECONDS, LibvirtConnection
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
+from fleet.model.driver_errors import file_errors
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import TimeLimit
 
@@ -35,7 +40,7 @@ class VariableCopies:
         return [
             WatchedFile(definition.domain.uuid, Path(definition.nvram), definition.domain.pool)
             for definition in self._link.call(running)
-            if self._needs_copies(definition)
+            if self._has_own_variables(definition)
         ]
 
     def copy_if_running(self, uuid: str) -> bool:
@@ -45,7 +50,7 @@ class VariableCopies:
     def copy_own(self, uuid: str) -> None:
         """For a guest that the ledger has on this node."""
         definition = self._link.on_domain(uuid, self._link.definition)
-        if definition is not None and self._needs_copies(definition):
+        if definition is not None and self._has_own_variables(definition) and not self._is_in_root_pool(definition):
             with suppress(TimeoutError):  # it goes on in the background
                 self._limit.run(partial(self._copy, uuid, must_run=False))
 
@@ -64,19 +69,29 @@ class VariableCopies:
         pools = self._storage.pools
         with self._locks.setdefault(uuid, threading.Lock()):
             definition = self._link.on_domain(uuid, read)
-            if definition is None or not self._needs_copies(definition):
+            if definition is None or not self._has_own_variables(definition):
                 return False
             root = self._storage.volumes(uuid, definition.domain.pool)
             if root.pool in pools.stalled() or not pools.is_online(root.pool):
                 return False
+            if self._is_in_root_pool(definition):
+                _sync(Path(definition.nvram))
+                return True
             if root.folder_is_in_pool:
                 return moved_variables.copy_changes(self._link, self._storage, definition)
             saved_variables.save_changes(root, Path(definition.nvram))
             return True
 
-    def _needs_copies(self, definition: ParsedDomain) -> bool:
+    def _has_own_variables(self, definition: ParsedDomain) -> bool:
+        """The file of an adopted guest is libvirt's, and closed to the worker."""
         guest = definition.domain
-        if not definition.nvram or not guest.owned or guest.adopted or guest.pool not in self._storage.pools.names:
-            return False
-        root = self._storage.volumes(guest.uuid, guest.pool)
-        return not root.folder_is_in_pool or Path(definition.nvram).parent != root.folder
+        return bool(definition.nvram) and guest.owned and not guest.adopted and guest.pool in self._storage.pools.names
+
+    def _is_in_root_pool(self, definition: ParsedDomain) -> bool:
+        root = self._storage.volumes(definition.domain.uuid, definition.domain.pool)
+        return root.folder_is_in_pool and Path(definition.nvram).parent == root.folder
+
+
+def _sync(path: Path) -> None:
+    with file_errors("the guest's UEFI variables cannot be synced", transient=True), path.open("rb") as file:
+        os.fsync(file)
