@@ -11,7 +11,7 @@ from tests.support.trial import running_trial
 
 pytestmark = pytest.mark.timeout(2400)
 LOOP = "while :; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; cat /proc/uptime >> /tmp/laps; done"
-LAPS = 30
+MEASURED_SECONDS = 300
 RELIEF_SECONDS_MAX = 900
 WATCHED_SECONDS = 480  # longer than a node takes to come under pressure
 
@@ -23,11 +23,21 @@ def trial(request):
         yield running
 
 
-def lap_seconds(guest):
-    """Return the median time of the loop's next laps, by the guest's clock."""
-    script = f": > /tmp/laps; while [ $(wc -l < /tmp/laps) -le {LAPS} ]; do sleep 5; done; cat /tmp/laps"
-    ends = [float(line.split()[0]) for line in guest.run(script).splitlines()]
-    return statistics.median(end - start for start, end in itertools.pairwise(ends))
+def lap_seconds(guests):
+    """Return each guest's time for a lap: the first decile of the next minutes, by its own clock.
+
+    The speed of a virtual test machine can halve for a while. That only adds time, so the fast laps are comparable.
+    """
+    for guest in guests:
+        guest.run(": > /tmp/laps")
+    time.sleep(MEASURED_SECONDS)
+    first_deciles = []
+    for guest in guests:
+        ends = [float(line.split()[0]) for line in guest.run("cat /tmp/laps").splitlines()]
+        deciles = statistics.quantiles((end - start for start, end in itertools.pairwise(ends)), n=10)
+        print(f"{guest.name}: deciles of {len(ends)} laps:", *(f"{seconds:.2f}" for seconds in deciles))
+        first_deciles.append(deciles[0])
+    return first_deciles
 
 
 def test_one_of_two_starved_guests_moves_and_both_run_faster(trial):
@@ -36,7 +46,7 @@ def test_one_of_two_starved_guests_moves_and_both_run_faster(trial):
     trial.fleet("node uncordon host-b")
     for guest in guests:
         guest.run(f"setsid sh -c '{LOOP}' < /dev/null > /dev/null 2>&1 &")
-    before = [lap_seconds(guest) for guest in guests]
+    before = lap_seconds(guests)
 
     def nodes():
         return sorted(guest.shown()["node"] for guest in guests)
@@ -49,9 +59,10 @@ def test_one_of_two_starved_guests_moves_and_both_run_faster(trial):
     )
     moved_at = time.monotonic()
 
-    for guest, slow in zip(guests, before, strict=True):
+    for guest in guests:
         guest.connect()
-        fast = lap_seconds(guest)
+    after = lap_seconds(guests)
+    for guest, slow, fast in zip(guests, before, after, strict=True):
         print(f"{guest.name}: a lap took {slow:.2f} s, and now takes {fast:.2f} s")
         assert slow / fast >= 1.5
 
