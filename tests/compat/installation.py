@@ -31,6 +31,7 @@ FIRST = Release("0.1.0-preview", "3580f2e", "r0009", has_node_tokens=False)
 SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 FOURTH = Release("0.3.0", "63217bf3", "r0022", has_node_tokens=True)
+FIFTH = Release("0.4.0", "d53c1ee4", "r0027", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",

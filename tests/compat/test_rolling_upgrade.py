@@ -8,6 +8,7 @@ import pytest
 from fleet.client import Client, OutOfCapacity
 from fleet.ledger.db import migrate
 from tests.compat.installation import (
+    FIFTH,
     FIRST,
     FOURTH,
     MIGRATION_POINTS,
@@ -30,7 +31,7 @@ TRIPWIRE = f"""
 """
 
 
-@from_releases(FIRST, FOURTH, soak=(SECOND, THIRD))
+@from_releases(FIRST, FOURTH, soak=(SECOND, THIRD, FIFTH))
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -54,7 +55,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FOURTH, soak=(FIRST, SECOND, THIRD))
+@from_releases(FOURTH, soak=(FIRST, SECOND, THIRD, FIFTH))
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -94,7 +95,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(FOURTH, soak=(SECOND, THIRD))
+@from_releases(FOURTH, soak=(SECOND, THIRD, FIFTH))
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -129,7 +130,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(FOURTH, soak=(SECOND, THIRD))
+@from_releases(FOURTH, soak=(SECOND, THIRD, FIFTH))
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
