@@ -7,6 +7,8 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import numpy.ma  # noqa: F401 - it is imported late, when this process may no longer read a private checkout
+
 from fleet.model.disks import ROOT
 from fleet.model.progress import never, no_progress
 from fleet.storage.directory.disk_files import OWN_DISK
