@@ -4,11 +4,11 @@ from collections.abc import Sequence
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.queue_order import IS_FORK_OF_SOURCE
 from fleet.model.operation import AWAITED_COPIES, SCHEDULED
 
-_OPEN = "SELECT uuid FROM operations WHERE state IN ('pending', 'running')"
-_FORKS = f"""{_OPEN} AND node_id = (SELECT node_id FROM instances WHERE uuid = :source)
-    AND kind = 'fork' AND INSTR(params, :source) > 0"""
+_OPEN = "SELECT uuid FROM operations o WHERE state IN ('pending', 'running')"
+_FORKS = f"{_OPEN} AND {IS_FORK_OF_SOURCE}"
 FORKS = Sql(_FORKS)
 _REQUESTED = f"""
     {_OPEN} AND instance_uuid = :source AND kind = 'snapshot' AND step <> '{SCHEDULED}' AND cancel_requested_at IS NULL

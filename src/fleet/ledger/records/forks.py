@@ -6,14 +6,12 @@ operations, in the order of their requests.
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.queue_order import IS_FORK_OF_SOURCE
 
 _EARLIER = """FROM operations mine JOIN operations o ON o.state IN ('pending', 'running')
     AND (o.created_at < mine.created_at OR (o.created_at = mine.created_at AND o.uuid < mine.uuid))
     WHERE mine.uuid = :uuid"""
-EARLIER_FORKS = Sql(f"""
-    SELECT COUNT(*) {_EARLIER} AND o.node_id = (SELECT node_id FROM instances WHERE uuid = :source)
-        AND o.kind = 'fork' AND INSTR(o.params, :source) > 0
-""")
+EARLIER_FORKS = Sql(f"SELECT COUNT(*) {_EARLIER} AND {IS_FORK_OF_SOURCE}")
 EARLIER_OF_SOURCE = Sql(f"SELECT COUNT(*) {_EARLIER} AND o.instance_uuid = :source AND o.kind <> 'clean'")
 COPYING = Sql(f"SELECT COUNT(*) {_EARLIER} AND o.node_id = mine.node_id AND o.kind = 'fork' AND o.state = 'running'")
 

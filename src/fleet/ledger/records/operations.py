@@ -23,6 +23,7 @@ from fleet.ledger.db.statements import (
     newest_of_states,
     to_json,
 )
+from fleet.ledger.records.queue_order import END_OF_QUEUE
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import POWER_CUT, REPLACING_STEP, RESTORE_IN_DOUBT, DiskWait, LeasedOperation, OperationView
 from fleet.model.storage_pools import pool_of
@@ -122,14 +123,17 @@ LOCK = Sql("SELECT state FROM operations WHERE uuid = :uuid {for_update}")
 CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary'")
 
 _INTO = """INSERT INTO operations (uuid, kind, state, instance_uuid, namespace, node_id, step, attempts_max,
-    params, deadline_at, next_attempt_at, created_at, updated_at)"""
+    params, next_attempt_at, updated_at, created_at, deadline_at)"""
 _VALUES = """:uuid, :kind, 'pending', :instance_uuid, :namespace, :node_id, :step, :attempts_max,
-    :params, {now} + :deadline_us, {now} + :delay_us, {now}, {now}"""
-INSERT = Insert(f"{_INTO} VALUES ({_VALUES})")
+    :params, {now} + :delay_us, {now}"""
+# A create is the first of its queue, so a batch of creates needs only one statement.
+INSERT_CREATE = Insert(f"{_INTO} VALUES ({_VALUES}, {{now}}, {{now}} + :deadline_us)")
+_APPEND = f"{_INTO} SELECT {_VALUES}, place.at, place.at + :deadline_us FROM ({END_OF_QUEUE}) place"
+APPEND = Sql(_APPEND)
 # The plan has locked the instance, so the second of two concurrent requests sees the operation of the first.
-INSERT_AFTER = Sql(f"""
-    {_INTO} SELECT {_VALUES} FROM instances WHERE uuid = :instance_uuid
-        AND NOT EXISTS (SELECT 1 FROM operations o WHERE {_OPEN} AND INSTR(:known, o.uuid) = 0)
+APPEND_TO_KNOWN = Sql(f"""
+    {_APPEND} JOIN instances i ON i.uuid = :instance_uuid
+    WHERE NOT EXISTS (SELECT 1 FROM operations o WHERE {_OPEN} AND INSTR(:known, o.uuid) = 0)
 """)
 LEASE = Sql("""
     UPDATE operations SET state = 'running', attempts = attempts + 1, lease_number = lease_number + 1,
@@ -154,10 +158,11 @@ CHANGE = Sql(f"""
         finished_at = CASE WHEN :state = 'pending' THEN NULL ELSE {{now}} END
     {_HELD} [AND step <> :unless_step]
 """)
+_RETRIED_AT = "{greatest}({now}, :end_of_queue_us)"
 # `created_at` is the place in the instance's queue, so a retry goes to its end. MariaDB assigns from left to right.
 RETRY = Sql(f"""
     {_END_LEASE}, state = 'pending', attempts = 0, next_attempt_at = {{now}}, finished_at = NULL,
-        cancel_requested_at = NULL, deadline_at = {{now}} + (deadline_at - created_at), created_at = {{now}}
+        cancel_requested_at = NULL, deadline_at = {_RETRIED_AT} + (deadline_at - created_at), created_at = {_RETRIED_AT}
     WHERE uuid = :uuid AND state = 'failed' AND lease_number = :lease_number
 """)
 # A restore can reach the step at which it swaps the disks until this very statement, so only the row can decide.
@@ -258,6 +263,7 @@ class Retrying:
 
     uuid: str
     lease_number: int
+    end_of_queue_us: int = 0
 
 
 @dataclass(frozen=True)
@@ -296,10 +302,16 @@ class Circumstances:
 
 
 def insert(target: Connection | Batch, new: NewOperation) -> None:
-    statement = INSERT if new.known is None else INSERT_AFTER
+    if new.known is not None:
+        statement = APPEND_TO_KNOWN
+    elif new.kind is OperationKind.CREATE:
+        statement = INSERT_CREATE
+    else:
+        statement = APPEND
+    source = new.params["source"] if new.kind is OperationKind.FORK and new.params else new.instance_uuid
     params = None if new.params is None else to_json(new.params)
     deadline_us = None if new.deadline_seconds is None else round(new.deadline_seconds * 1e6)
-    values = {**vars(new), "params": params, "deadline_us": deadline_us}
+    values = {**vars(new), "params": params, "deadline_us": deadline_us, "source": source}
     statement.into(target, values, delay_us=round(new.delay_seconds * 1e6), known=" ".join(new.known or ()))
 
 

@@ -1,7 +1,7 @@
 """Retrying a failed operation. It joins the end of its instance's queue, like a new request."""
 
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import instances, operations, queue_order
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Retrying
 from fleet.model.errors import Conflict, NoSuch
@@ -33,7 +33,8 @@ def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int 
             require_place_in_queue(operation.kind, others, forced=operation.forced)
             # Every request touches the instance. So does this one, which voids a correction by the domain comparison.
             changes.append(InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us))
-        changes.append(Retrying(operation.uuid, operation.lease_number))
+        end_of_queue_us = queue_order.end_us(ctx.database, operation.instance_uuid)
+        changes.append(Retrying(operation.uuid, operation.lease_number, end_of_queue_us))
         submit(ctx, Plan(changes=tuple(changes), events=(event,)))
         # The row decides: another request may have retried it, or this one before its reply was lost.
         current = operations.get(ctx.database, operation.uuid)
