@@ -42,6 +42,7 @@ def full(db: Database, **config: str) -> tuple[Context, list[str]]:
 def wait(ctx: Context, **more: Any) -> str:
     created = placement_setup.created(ctx, WAIT, **more)
     assert (created.state, created.node) == ("pending", "")
+    fleet_setup.tick(ctx.database)  # so that the next request is younger
     return created.uuid
 
 

@@ -102,6 +102,7 @@ def test_less_preferred_node_shows_score(db: Database) -> None:
     first = created(ctx, tags={"web": ""})
     other = {"a": "b", "b": "a"}[first.node]
     ctx.views.view(fresh_since=ctx.elapsed())
+    fleet_setup.tick(db)
     created(ctx, affinity={"prefer_with_tag": ["web"]})
 
     last = whole(ctx, other)[-1]

@@ -187,6 +187,7 @@ def test_counters_survive_retention_in_every_process(db: Database) -> None:
     lease = leases.acquire(db, "reconciler", "here", 60)
     assert lease is not None
     config = ClusterConfig(events_retention_days=0)
+    fleet_setup.tick(db)
     gone = retention.sweep(db, lease, config)["events"]
     record(db, "instance placed")
 
@@ -212,7 +213,8 @@ def test_event_on_two_timelines_counts_once_even_after_retention(db: Database) -
     before = scrape(db)["scheduler_capacity_claim_overages_total", ()]
     lease = leases.acquire(db, "reconciler", "here", 60)
     assert lease is not None
-    retention.sweep(db, lease, ClusterConfig(events_retention_days=0))
+    fleet_setup.tick(db)
+    assert retention.sweep(db, lease, ClusterConfig(events_retention_days=0))["events"] >= 2
 
     assert before == scrape(db)["scheduler_capacity_claim_overages_total", ()] == 1
 

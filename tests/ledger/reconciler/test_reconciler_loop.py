@@ -249,6 +249,7 @@ def test_cut_off_leader_waits_for_one_timeout_in_a_turn(
 def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     assert reconcile_history.last(db) is None
     before = time.monotonic()
+    fleet_setup.tick(db)  # SQLite rounds the time of the pass down
     candidate(db, client, "one").run_pass("test")
     wait_until(lambda: age(db) >= 0.5, seconds=10, what="the pass was a while ago")
     last = reconcile_history.last(db)

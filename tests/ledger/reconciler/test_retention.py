@@ -26,6 +26,7 @@ LONG_AGO_SECONDS = 400 * 24 * 3600
 def _decision(db: Database, name: str) -> None:
     row = fleet_setup.refused_decision(name)
     db.unit(lambda conn: decisions.insert(conn, row))
+    fleet_setup.tick(db)  # so that it is older than a retention of 0 days
 
 
 def _lease(db: Database) -> leases.LeaderLease:
