@@ -1,9 +1,13 @@
 """Both hypervisors on the kernel's NFS 4 server, with one UEFI guest. Each test leaves it running."""
 
+import contextlib
 import time
+from functools import partial
 
 import pytest
 
+from fleet.hypervisor.libvirt.boot.variable_watch import PAUSE_SECONDS
+from tests.deploy.site import wait_until
 from tests.lab.guests import created
 from tests.lab.lab import wait_for
 from tests.lab.stages import NFS_MOUNT
@@ -33,6 +37,17 @@ def daemon_pids(lab) -> list[str]:
     return [machine.run("systemctl show -p MainPID sf-resources sf-worker") for machine in lab.hypervisors.values()]
 
 
+@contextlib.contextmanager
+def without_periodic_writeback(machine):
+    setting = "/proc/sys/vm/dirty_writeback_centisecs"
+    period = machine.run(f"cat {setting}")
+    machine.run(f"echo 0 >{setting}; sync")
+    try:
+        yield
+    finally:
+        machine.run(f"echo {period} >{setting}")
+
+
 def test_node_check_accepts_the_storage(lab):
     assert lab.h1.run(f"findmnt --noheadings --output FSTYPE {NFS_MOUNT}") == "nfs4"
     assert "nfs4 refuses a second lock" in lab.h1.run("/opt/sf/venv/bin/fleet node check")
@@ -54,6 +69,25 @@ def test_running_uefi_guest_migrates_without_its_disk(lab, web):
         assert source.run("virsh list --all --name") == ""
         assert disk_inode(lab, web) == inode
         assert int(lab.server.run(f"stat --format=%s /srv/nfs-1/instances/{web.uuid}/nvram.fd")) > 0
+
+
+def test_changed_uefi_variables_reach_the_server_within_seconds(lab, web):
+    def is_stored(byte: int) -> bool:
+        return int(lab.server.run(f"tail --bytes=1 {path} | od -An -tu1")) == byte
+
+    host, _ = host_and_other(lab, web)
+    path = f"/srv/nfs-1/instances/{web.uuid}/nvram.fd"
+    last_sector = int(lab.server.run(f"stat --format=%s {path}")) - 512
+
+    with without_periodic_writeback(host):
+        # Several changes, because on NFS any `stat` of the file can flush one. The last leaves the flash erased.
+        for byte in (1, 2, 3, 4, 5, 0xFF):
+            # `tiny` has no efivarfs, so QEMU writes in its place.
+            write = f'qemu-io -d /machine/system.flash1 "write -P {byte} {last_sector} 512"'
+            host.run(f"virsh qemu-monitor-command {web.uuid} --hmp '{write}'")
+            wait_until(partial(is_stored, byte), "the server has the change", 3 * PAUSE_SECONDS, pause_seconds=1)
+
+    assert "guest.variables_not_saved" not in host.run("journalctl --unit sf-worker")
 
 
 def test_guest_and_its_lock_survive_a_restart_of_the_server(lab, web):
