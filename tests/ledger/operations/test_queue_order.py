@@ -6,8 +6,9 @@ from uuid import UUID
 import pytest
 
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.records import forks, operations
+from fleet.ledger.records import forks, operations, queue_order
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
 from tests.support import fleet_setup, placement_setup, reschedule_setup, time_travel
 from tests.support.operation_requests import retry_operation
@@ -66,7 +67,7 @@ def test_each_operation_joins_the_end(guest, next_moment):
     with next_moment():
         restore = guest.request(OperationKind.RESTORE, known=[snapshot])
     with next_moment():
-        delete = guest.request(OperationKind.DELETE)
+        delete = delete_instance(guest.ctx, guest.uuid, None).operation_id
 
     assert guest.queue() == [snapshot, restore, delete]
 
@@ -79,6 +80,7 @@ def test_fork_keeps_its_turn_among_the_operations_of_its_source(db, guest, next_
     assert forks.is_source_busy(db, guest.uuid, before=fork)
 
     guest.end(stop, OperationState.DONE)
+    assert not queue_order.is_empty(db, guest.uuid)
     with next_moment():
         restore = guest.request(OperationKind.RESTORE)
 
@@ -104,6 +106,7 @@ def test_clock_that_was_ahead_stops_mattering_when_the_queue_is_empty(db, guest)
     with time_travel.ago(db, -3600):
         guest.end(guest.request(OperationKind.STOP), OperationState.DONE)
 
+    assert queue_order.is_empty(db, guest.uuid)
     with time_travel.still(db) as now:
         start = guest.request(OperationKind.START)
 

@@ -40,7 +40,7 @@ def requested_of(db: Database, source: str) -> list[str]:
 
 
 def hold_up_delete(db: Database, source: str) -> bool:
-    """Whether a requested copy is open, or a delete that has not read its result yet. Every delete asks this."""
+    """Whether a requested copy is open, or a delete that has not read its result yet."""
     return bool(HOLDING_UP.scalars(db, source=source))
 
 

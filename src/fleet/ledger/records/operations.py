@@ -126,8 +126,8 @@ _INTO = """INSERT INTO operations (uuid, kind, state, instance_uuid, namespace, 
     params, next_attempt_at, updated_at, created_at, deadline_at)"""
 _VALUES = """:uuid, :kind, 'pending', :instance_uuid, :namespace, :node_id, :step, :attempts_max,
     :params, {now} + :delay_us, {now}"""
-# A create is the first of its queue, so a batch of creates needs only one statement.
-INSERT_CREATE = Insert(f"{_INTO} VALUES ({_VALUES}, {{now}}, {{now}} + :deadline_us)")
+# The first of a queue need not look for its end, so a batch of creates is one statement.
+INSERT_FIRST = Insert(f"{_INTO} VALUES ({_VALUES}, {{now}}, {{now}} + :deadline_us)")
 _APPEND = f"{_INTO} SELECT {_VALUES}, place.at, place.at + :deadline_us FROM ({END_OF_QUEUE}) place"
 APPEND = Sql(_APPEND)
 # The plan has locked the instance, so the second of two concurrent requests sees the operation of the first.
@@ -204,6 +204,7 @@ class NewOperation:
     known: Collection[str] | None = None  # if given, any other unfinished operation makes the plan outdated
     params: Mapping[str, Any] | None = None  # JSON; the arguments of its kind
     deadline_seconds: float | None = None  # if given, the handler must check `HeldOperation.interruption`
+    is_first: bool = False  # its queue was empty, and a later request makes the plan outdated
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -304,8 +305,8 @@ class Circumstances:
 def insert(target: Connection | Batch, new: NewOperation) -> None:
     if new.known is not None:
         statement = APPEND_TO_KNOWN
-    elif new.kind is OperationKind.CREATE:
-        statement = INSERT_CREATE
+    elif new.is_first or new.kind is OperationKind.CREATE:
+        statement = INSERT_FIRST
     else:
         statement = APPEND
     source = new.params["source"] if new.kind is OperationKind.FORK and new.params else new.instance_uuid

@@ -11,14 +11,19 @@ from fleet.ledger.db.statements import Sql
 
 IS_FORK_OF_SOURCE: Final = """o.node_id = (SELECT node_id FROM instances WHERE uuid = :source)
     AND o.kind = 'fork' AND INSTR(o.params, :source) > 0"""
-_AFTER_LAST = "SELECT COALESCE(MAX(o.created_at), 0) + 1 FROM operations o"
+_OWN = """FROM operations o FORCE INDEX (ix_operations_instance_uuid)
+    WHERE o.instance_uuid = :source AND o.state IN ('pending', 'running') AND o.kind <> 'clean'"""
+_FORKS = f"""FROM operations o FORCE INDEX (ix_operations_node_id_state)
+    WHERE o.state IN ('pending', 'running') AND {IS_FORK_OF_SOURCE}"""
+_AFTER_LAST = "SELECT COALESCE(MAX(o.created_at), 0) + 1"
 # Inside an INSERT this takes no locks. Inside an UPDATE, MariaDB would lock the earlier operations.
-END_OF_QUEUE: Final = f"""SELECT {{greatest}}({{now}},
-    ({_AFTER_LAST} FORCE INDEX (ix_operations_instance_uuid)
-        WHERE o.instance_uuid = :source AND o.finished_at IS NULL AND o.kind <> 'clean'),
-    ({_AFTER_LAST} FORCE INDEX (ix_operations_node_id_state)
-        WHERE o.state IN ('pending', 'running') AND {IS_FORK_OF_SOURCE})) AS at"""
+END_OF_QUEUE: Final = f"SELECT {{greatest}}({{now}}, ({_AFTER_LAST} {_OWN}), ({_AFTER_LAST} {_FORKS})) AS at"
 READ_END = Sql(END_OF_QUEUE)
+ANY_QUEUED = Sql(f"SELECT 1 {_OWN} UNION ALL SELECT 1 {_FORKS}")
+
+
+def is_empty(db: Database, instance_uuid: str) -> bool:
+    return not ANY_QUEUED.scalars(db, source=instance_uuid)
 
 
 def end_us(db: Database, instance_uuid: str) -> int:

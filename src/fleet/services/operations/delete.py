@@ -10,7 +10,7 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, ReleaseCharges
-from fleet.ledger.records import copies, migration, operations
+from fleet.ledger.records import copies, migration, operations, queue_order
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
@@ -67,7 +67,9 @@ def delete_instance(
             problem = f"instance {uuid} is {instance.state}; it cannot be deleted now"
             raise Conflict(problem, state=str(instance.state))
         operation = _new_delete(ctx, instance, instance.node_id, step)
-        if copies.hold_up_delete(db, uuid):
+        if queue_order.is_empty(db, uuid):
+            operation = replace(operation, is_first=True)
+        elif copies.hold_up_delete(db, uuid):
             accepted = _queue_behind_copies(ctx, instance, operation, by)
             if accepted is not None:
                 return accepted
