@@ -19,6 +19,7 @@ from socket import socket
 
 from daemons import hidden
 from fleet.api import open_files
+from fleet.api.certificate import ServedCertificate
 from fleet.api.prefork import WorkerPool
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.ledger.db.database import Database
@@ -33,19 +34,24 @@ FLUSH_SECONDS = 2.0
 _log = get_logger(__name__)
 
 
-def load_certificate(settings: Settings, _: argparse.Namespace) -> ssl.SSLContext | None:
+def prepare(settings: Settings, _: argparse.Namespace) -> ServedCertificate | None:
+    if settings.metrics_guests_max and not settings.metrics_token:
+        reason = "would show the names of all tenants' guests to anybody; also set METRICS_TOKEN"
+        raise ConfigError([ConfigProblem("METRICS_GUESTS_MAX", reason, settings.origin("METRICS_GUESTS_MAX"))])
+    return load_certificate(settings)
+
+
+def load_certificate(settings: Settings) -> ServedCertificate | None:
     certificate = settings.api_tls_cert_file
     key = settings.api_tls_key_file
     if not (certificate or key):
         return None
     settings.require("API_TLS_CERT_FILE", "API_TLS_KEY_FILE")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        context.load_cert_chain(certificate, key, password="")  # without a password OpenSSL would prompt for one
+        return ServedCertificate(Path(certificate), Path(key))
     except OSError as error:
         reason = f"cannot load {certificate} with the key {key}: {error.strerror}"
         raise ConfigError([ConfigProblem("API_TLS_CERT_FILE", reason, settings.origin("API_TLS_CERT_FILE"))]) from None
-    return context
 
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
@@ -109,8 +115,6 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.services.access.authentication import Authenticator, DatabaseClock
     from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
 
-    # Read once: a renewed file is not served before a restart, so it must not end the alert either.
-    certificate_expiry = _certificate_expiry(settings)
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
     sockets = listen(settings.api_host, settings.api_port, 1 if daemon.once else settings.api_workers)
@@ -144,7 +148,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         node_db = Database(settings.database_url, pool_size=sum(THREADS.values()))
         node_db.fault = db.fault
         authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
-        app = create_app(context, authenticator, node_db, certificate_expiry)
+        app = create_app(context, authenticator, node_db, daemon.prepared)
         context.views.start()
         try:
             # `stop` holds a SIGTERM that arrived before uvicorn installed its handlers.
@@ -160,18 +164,6 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     else:
         WorkerPool(sockets, work).run(daemon.stop, ready=announce_once, alive=daemon.notifier.alive)
     return exit_code
-
-
-def _certificate_expiry(settings: Settings) -> int | None:
-    if not settings.api_tls_cert_file:
-        return None
-    from fleet.measure.certificates import earliest_expiry
-
-    try:
-        return earliest_expiry([Path(settings.api_tls_cert_file)])
-    except ValueError as error:  # OpenSSL has loaded it, and accepts more than `cryptography` does
-        _log.warning("api.certificate_expiry_unknown", reason=str(error))
-        return None
 
 
 def _self_test(settings: Settings) -> int:
@@ -199,7 +191,7 @@ DAEMON = Daemon(
     summary="Serves the HTTP API and the web page.",
     needs=("DATABASE_URL", "REDIS_URL", "ADMIN_KEY_FILE"),
     serve=serve,
-    prepare=load_certificate,
+    prepare=prepare,
 )
 
 

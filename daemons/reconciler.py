@@ -4,6 +4,7 @@ import argparse
 import json
 import sys
 import threading
+import time
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -12,21 +13,31 @@ from fleet import bootstrap
 from fleet.agent.api_client import check_api_url
 from fleet.config import Settings
 from fleet.config.fence_file import read_fence_file
-from fleet.ledger.records.leases import LeaderLease
+from fleet.config.notify_file import read_notify_file
+from fleet.ledger.records.control_plane.leases import LeaderLease
+from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
 from fleet.model.fence_devices import FenceDevice
 from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import WakeUps
+from fleet.services.audit import lost_writes, survey
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
-from fleet.services.operations import delete, snapshot_schedule, wait_queue
-from fleet.services.recovery import blocker, control_hosts, fencing, removed_node
-from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
-from fleet.services.runtime import presence
+from fleet.services.fencing import control_hosts
+from fleet.services.fencing.daily_test import FenceTester
+from fleet.services.fencing.fence import Fencer
+from fleet.services.fencing.recovery_forecast import Forecaster
+from fleet.services.fencing.service_watch import ApiProbe, ServiceWatch
+from fleet.services.monitoring import server_certificates
+from fleet.services.notifications import threads as notifications
+from fleet.services.notifications.heartbeat import Part
+from fleet.services.operations.creation import wait_queue
+from fleet.services.operations.deletion import delete
+from fleet.services.operations.snapshots import snapshot_schedule
+from fleet.services.recovery import blocker, removed_node, returned_instances
+from fleet.services.runtime import host_report, presence
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import restart_plan, runner, steps
-from fleet.services.tasks.fence import Fencer
-from fleet.services.tasks.recovery_forecast import Forecaster
 from fleet.storage.pools import blocklist_of
 
 AGENT_STOP_SECONDS = 2.0
@@ -48,19 +59,31 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     context = bootstrap.build(settings, daemon.environ)
     db = context.database
     client = connect(settings.redis_url)
+    notify_file = read_notify_file(settings.notify_file)  # its problems become a condition: recovery must run anyway
+    if not daemon.once:
+        notifications.start_outage_watch(
+            db, settings, notify_file, daemon.prepared, daemon, now_us=lambda: time.time_ns() // 1000
+        )
     if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
     leadership = Leadership(db, daemon.holder)
     own_device = daemon.prepared.get(settings.node_name)
-    if own_device and not own_device.manual:
-        leadership.must_stand_back = partial(control_hosts.must_stand_back, db, settings.node_name)
+
+    def must_stand_back() -> bool:
+        if own_device and not own_device.manual and control_hosts.must_stand_back(db, settings.node_name):
+            return True
+        return bool(settings.ceph_blocklist_key_file) and blocker.must_stand_back(db, settings.node_name)
+
+    leadership.must_stand_back = must_stand_back
     watch = ServiceWatch(context, [partial(ping, client), ApiProbe(settings.api_urls, settings.api_ca_file)])
 
     def current_lease() -> LeaderLease | None:
         return leadership.lease
 
     scheduling = (
-        PeriodicTask(lambda: fencing.restore_returned(context), seconds=3),
+        PeriodicTask(lambda: survey.advance(context), survey.POLL_SECONDS),
+        PeriodicTask(lambda: lost_writes.advance(context), lost_writes.POLL_SECONDS),
+        PeriodicTask(lambda: returned_instances.resume_returned(context), seconds=3),
         PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
         PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
         PeriodicTask(lambda: delete.record_finished(context), seconds=60),  # compat(0.3.0)
@@ -97,11 +120,21 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         threading.Thread(target=forecast, name="recovery-forecast", daemon=True).start()
         blocking = partial(blocker.run, context, blocklist, current_lease, daemon.stop)
         threading.Thread(target=blocking, name="blocks", daemon=True).start()
+        asking = partial(server_certificates.run, context, current_lease, daemon.stop)
+        threading.Thread(target=asking, name="server-certificates", daemon=True).start()
+        heartbeat = notifications.start(context, notify_file, daemon.prepared, current_lease, daemon.stop)
+        tester = FenceTester(db=db, devices=daemon.prepared, stop=daemon.stop)
+        threading.Thread(target=tester.run, args=(current_lease,), name="fence-tests", daemon=True).start()
+        if is_host_service(daemon.environ):
+            meter = HostMeter(paths=[*SYSTEM_PATHS, settings.blobs_path])
+            reporting = partial(host_report.run, db, settings.node_name, meter, daemon.stop)
+            threading.Thread(target=reporting, name="host-report", daemon=True).start()
         daemon.notifier.ready()
         with presence.announced(db, settings.node_name, is_leader=lambda: leadership.lease is not None):
             while not daemon.stop.is_set():
                 daemon.notifier.alive()
-                reconciler.turn()
+                if reconciler.turn():
+                    heartbeat.note_turn(Part.LOOP)
                 daemon.stop.wait(TURN_SECONDS)
         fencing_thread.join(AGENT_STOP_SECONDS)  # it kills a running agent, which must not outlive the lease
         return DONE

@@ -4,7 +4,9 @@ import argparse
 import json
 import os
 import sys
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Thread
@@ -27,11 +29,14 @@ from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
-from fleet.measure.certificates import HOST_CERTIFICATE
+from fleet.measure.certificates import GALERA_CERTIFICATE, HOST_CERTIFICATE, has_stock
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
+from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
 from fleet.measure.load_meter import LoadMeter
+from fleet.measure.network_problem import read_network_problem, read_offline_networks
 from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
+from fleet.model.network import parse_networks
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.storage.pools import Pools, lockless_pools
@@ -92,6 +97,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
     check_access(settings)
     pools = PoolMeter(Pools.of(settings), settings.node_share)
     driver = drivers_of(settings)(settings.node_name)
+    host = HostMeter(paths=[*SYSTEM_PATHS, settings.blobs_path])
     return RealNode(
         settings.node_name,
         ThisMachine(),
@@ -108,6 +114,10 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         token_file=None if settings.database_url else Path(settings.node_token_file),
         read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
         read_pools=pools.read if settings.node_is_hypervisor else dict,
+        read_network_problem=partial(read_network_problem, parse_networks(settings.node_networks)),
+        read_offline_networks=partial(read_offline_networks, parse_networks(settings.node_networks)),
+        read_host_health=host.read if is_host_service(os.environ) else dict,
+        borrows_disks=settings.node_share < 1 or settings.node_backend != LIBVIRT,
     )
 
 
@@ -120,9 +130,13 @@ def _hardware(settings: Settings) -> HardwareMeter | None:
 
 
 def _certificates(settings: Settings) -> list[Path]:
+    paths = [HOST_CERTIFICATE]
+    with suppress(PermissionError):
+        if has_stock(GALERA_CERTIFICATE):  # without one, it may be what a former member has left
+            paths.append(GALERA_CERTIFICATE)
     if settings.node_is_hypervisor and settings.node_backend == LIBVIRT:
-        return [HOST_CERTIFICATE, *certificate_paths(migration_uri_of(settings))]
-    return [HOST_CERTIFICATE]
+        paths += certificate_paths(migration_uri_of(settings))
+    return paths
 
 
 def _gpus(settings: Settings) -> MachineGpus | None:

@@ -13,7 +13,7 @@ from fleet import bootstrap
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attach import Consoles
-from fleet.agent.attempt import LEASE_SECONDS, Heartbeat, WorkerContext
+from fleet.agent.attempt import Heartbeat, WorkerContext
 from fleet.agent.block_watch import BlockWatch
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
@@ -29,6 +29,7 @@ from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.operation import LEASE_SECONDS
 from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
@@ -39,8 +40,8 @@ from fleet.services.base import calls
 from fleet.services.base.calls import ControlPlane, NodeScope
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
-from fleet.services.operations import backlog
-from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
+from fleet.services.operations.engine import backlog
+from fleet.services.operations.engine.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
 from fleet.storage.pools import Pools, lockless_pools
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import TimeLimit

@@ -26,8 +26,8 @@ from tests.ordering import FileOrder
 from tests.provision import MARIADB, REDIS, required
 from tests.selection import Selection, marks_of_folder
 from tests.servers import MariaDBServer, RedisServer, fresh_database
-from tests.support.ceph import ceph, ceph_commands, ceph_host, ceph_packages, ceph_pool
-from tests.support.sizes import SOAK, sized
+from tests.support.scale.sizes import SOAK, sized
+from tests.support.storage.ceph import ceph, ceph_commands, ceph_host, ceph_packages, ceph_pool
 
 __all__ = ["ceph", "ceph_commands", "ceph_host", "ceph_packages", "ceph_pool"]
 

@@ -46,7 +46,7 @@ _NODE: Final[Mapping[str, Any]] = {
 BLOBS: Final = ("blobs_share_instances_disk", "blobs_free_gb", "blobs_reservation_gb")
 _OPTIONAL_METRICS: Final = frozenset(
     {"cpu_max", "cpu_foreign_vcpus", "memory_foreign_mb", "disk_foreign_gb", "storage_offline", *BLOBS}
-    | {"under_cpu_pressure", "disk_spindles_busy_ms_per_second"}
+    | {"under_cpu_pressure", "disk_spindles_busy_ms_per_second", "offline_networks"}
 )
 
 

@@ -15,9 +15,10 @@ from fleet.client import Client
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
-from tests.servers import free_port, wait_until
-from tests.support.ceph import Ceph
-from tests.support.terminal import Terminal
+from tests.servers import wait_until
+from tests.support.programs.preset_plane import preset_plane
+from tests.support.programs.terminal import Terminal
+from tests.support.storage.ceph import Ceph
 
 NODE: Final = "host-a"
 NETWORKS: Final = "user=user:127.0.0.1"
@@ -87,9 +88,9 @@ def libvirt_node(
     """Run a libvirt node for the duration of the block, then clean up. `settings` override those of the node."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
-    plane = LocalControlPlane(
-        port=free_port(),
-        state=folder / "control",
+    plane = preset_plane(
+        folder / "control",
+        {"SCHEDULER_TARGET_LOAD": "0"},  # the node reports the load of this machine
         database_url=database_url,
         workers=False,
         log_level="warning",

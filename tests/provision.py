@@ -9,6 +9,7 @@ lacks comes from conda-forge into ``.servers``, if micromamba is installed. Ever
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import shutil
 import sys
@@ -193,6 +194,14 @@ IPTABLES = Need(
     serves="tests of guests on libvirt's NAT network",
     unpacks=False,
 )
+NFT = Need(
+    name="nft",
+    commands=("nft",),
+    packages=("nftables",),
+    override="FLEET_TEST_NFT",
+    serves="tests of a flush of the firewall",
+    unpacks=False,
+)
 SWTPM = Need(
     name="swtpm",
     commands=("swtpm_setup",),
@@ -225,6 +234,13 @@ OPENTOFU = Need(
     serves="tests of the Terraform provider",
     conda_package="opentofu=1.11",
 )
+SHELLCHECK = Need(
+    name="ShellCheck",
+    commands=("shellcheck",),
+    packages=("shellcheck",),
+    override="FLEET_TEST_SHELLCHECK",
+    serves="the check of the shell scripts",
+)
 NEEDS = (MARIADB, REDIS)
 SYSTEM_NEEDS = (
     *NEEDS,
@@ -240,6 +256,7 @@ SYSTEM_NEEDS = (
     FENCE_AGENTS,
     DNSMASQ,
     IPTABLES,
+    NFT,
     SWTPM,
     CHROMIUM,
     XTERM,
@@ -268,6 +285,8 @@ def find(need: Need) -> Program | Missing:
     if need is REDIS and (wheel := _valkey_of_wheel()):
         return Program(path=wheel, source="wheel")
     command = "./dev test" if need in NEEDS else "./dev test --system"
+    if need is SHELLCHECK:
+        command = "./dev check"
     remedy = f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}"
     if not shutil.which("apt-get"):
         remedy = f"install {need.name} from your distribution, or give its path in {need.override}"
@@ -290,9 +309,13 @@ def required(need: Need) -> Program:
     return found
 
 
+def is_ci() -> bool:
+    return os.environ.get("CI", "").lower() in {"1", "true", "yes"}
+
+
 def cannot_run(reason: str) -> NoReturn:
     """End this test because the machine lacks something: a failure in CI, else a skip that prints its reason."""
-    if os.environ.get("CI", "").lower() in {"1", "true", "yes"}:
+    if is_ci():
         pytest.fail(f"cannot run here, and in CI everything runs: {reason}", pytrace=False)
     pytest.skip(reason)
 
@@ -330,7 +353,8 @@ def provide(needs: tuple[Need, ...]) -> None:
     packaged = [need for need in wanted if need.packages]
     if packaged:
         print(f"getting {', '.join(need.name for need in packaged)} from the distribution", flush=True)
-        problems |= dict.fromkeys(packaged, _get(packaged))
+        with _packages_lock():
+            problems |= dict.fromkeys(packaged, _get(packaged))
     for need in needs:
         found = find(need)
         if isinstance(found, Missing):
@@ -419,6 +443,15 @@ def _run(command: list[str]) -> str:
 
 
 @contextlib.contextmanager
+def _packages_lock() -> Iterator[None]:
+    """`./dev check` and `./dev test` may install at once, and the first to end would remove the other's `POLICY`."""
+    UNPACKED.mkdir(exist_ok=True)
+    with (UNPACKED / "packages.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # each step of the holder has a timeout
+        yield
+
+
+@contextlib.contextmanager
 def _no_service_starts() -> Iterator[None]:
     """Debian starts no service on install while this script exits with 101."""
     if POLICY.exists():
@@ -436,7 +469,7 @@ if __name__ == "__main__":
     print("what the tests need:", flush=True)
     if "--system" in sys.argv:
         provide(SYSTEM_NEEDS)
-        from tests.support.outside_tools import provide_all  # it imports this module
+        from tests.support.programs.outside_tools import provide_all  # it imports this module
 
         provide_all()
     else:

@@ -1,11 +1,13 @@
 ---
-- name: Create passwords and certificates
+- name: Set up the time service, passwords and certificates
   hosts: control:hypervisors:network_nodes:database_nodes:mariadb:redis
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
   roles:
     - role: sf_defaults
+    - role: sf_time
+      when: sf_manage_time | bool and sf_manage_services | bool
     - role: sf_accounts
     - role: sf_tls
       when: sf_has_tls

@@ -82,8 +82,9 @@
       when: sf_has_galera and not ansible_check_mode
 
     - name: Reboot
-      ansible.builtin.reboot:
-        reboot_timeout: "{{ sf_reboot_seconds | int }}"
+      ansible.builtin.include_role:
+        name: sf_patch
+        tasks_from: drained
 
     - name: Wait for the host's servers
       ansible.builtin.include_role:

@@ -34,6 +34,7 @@ tests:
       - {series: 'node_oom_kills{node="n1"}', values: '2x120'}
       - {series: 'scheduler_guests_halted{namespace="a"}', values: '1 stale'}
       - {series: 'scheduler_maintenance_trouble{cause="stalled"}', values: '1 stale'}
+      - {series: 'fleet_condition{severity="warning", has_alert="false", is_quiet="false"}', values: '1 1 stale'}
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
       - {series: 'up{job="fleet", instance="b"}', values: '1x120'}
       - {series: 'fleet_ledger_up{instance="a"}', values: '1x120'}
@@ -56,6 +57,7 @@ tests:
       - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '250 100 100 250x117'}
       - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
       - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
+      - {series: 'scheduler_duplicate_addresses{instance="a"}', values: '0 1 1 1 0x116'}
       - series: 'scheduler_capacity_last_success_age_seconds{instance="a"}'
         values: '60 120 180 240 300 0 60 120 180 240 300 0 60x100'
       - {series: 'scheduler_capacity_pass_failures_total', values: '7x120'}
@@ -74,6 +76,9 @@ tests:
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
       - {series: 'scheduler_instances{state="lost"}', values: '0x120'}
       - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
+      - {series: 'node_network_broken{node="n1"}', values: '0x120'}
+      - {series: 'node_undeletable_leftovers{node="n1"}', values: '_ 1 1 1 stale'}
+      - {series: 'scheduler_nodes_in_question{instance="a"}', values: '0 9 1 0x117'}
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
       - {series: 'node_in_maintenance{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
@@ -390,6 +395,7 @@ tests:
       - {series: 'node_state{node="patched", state="missing"}', values: '1x60'}
       - {series: 'node_sample_age_seconds{node="patched"}', values: '0+60x60'}
       - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
+      - {series: 'node_network_broken{node="n8"}', values: '_x11 1x49'}
       # An offline pool has the limit 0, which must not raise a second alert.
       - {series: 'node_storage_pool_offline{node="n7", pool="bulk"}', values: '0x8 1x52'}
       - {series: 'scheduler_capacity_node_used{node="n7", dimension="pool/bulk"}', values: '10x60'}
@@ -409,6 +415,7 @@ tests:
           - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
           - {labels: '{alertname="FleetStorageOffline", node="n6"}', value: 1}
           - {labels: '{alertname="FleetStoragePoolOffline", node="n7"}', value: 1}
+          - {labels: '{alertname="FleetNetworkBroken", node="n8"}', value: 1}
 
   - name: certificates near their expiry, and are renewed
     interval: 1m
@@ -541,6 +548,33 @@ tests:
         exp_samples:
           - {labels: '{alertname="FleetRulesBroken"}', value: 1}
 
+  - name: two instances have one address
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'scheduler_duplicate_addresses{instance="a"}', values: '1x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetDuplicateAddress"}', value: 1}
+
+  - name: a node does not answer after a restore, and a shared pool has a leftover that cannot be deleted
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'scheduler_nodes_in_question{instance="a"}', values: '1x120'}
+      - {series: 'node_undeletable_leftovers{node="n1"}', values: '1x120'}
+      - {series: 'node_undeletable_leftovers{node="n2"}', values: '1x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetNodesInQuestion"}', value: 1}
+          - {labels: '{alertname="FleetUndeletableLeftovers"}', value: 1}
+
   - name: scheduled snapshots stay away
     interval: 1m
     input_series:
@@ -633,3 +667,40 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="FleetMaintenanceFinishedNoNode"}', value: 1}
+
+  - name: of the conditions, only those fire that have no other alert, matter, and are not quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x20'}
+      - series: >-
+          fleet_condition{instance="a", id="cannot_lose_host:room", kind="cannot_lose_host",
+          severity="warning", has_alert="false", is_quiet="false"}
+        values: '1x9 stale'
+      - series: >-
+          fleet_condition{instance="b", id="cannot_lose_host:room", kind="cannot_lose_host",
+          severity="warning", has_alert="false", is_quiet="false"}
+        values: '1x9 stale'
+      - series: >-
+          fleet_condition{instance="a", id="reconciler_silent", kind="reconciler_silent",
+          severity="critical", has_alert="false", is_quiet="false"}
+        values: '1x9 stale'
+      - series: >-
+          fleet_condition{instance="a", id="cannot_lose_host:api", kind="cannot_lose_host",
+          severity="warning", has_alert="false", is_quiet="true"}
+        values: '1x20'
+      - series: >-
+          fleet_condition{instance="a", id="node_missing:n1", kind="node_missing",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20'
+      - series: >-
+          fleet_condition{instance="a", id="operation_failed:1", kind="operation_failed",
+          severity="info", has_alert="false", is_quiet="false"}
+        values: '1x20'
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: 'count by (alertname, id, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="FleetCondition", id="cannot_lose_host:room", severity="warning"}', value: 1}
+          - {labels: '{alertname="FleetCondition", id="reconciler_silent", severity="critical"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 12m, exp_samples: []}

@@ -248,6 +248,13 @@ groups:
         annotations:
           summary: "The storage pool {{ $labels.pool }} of {{ $labels.node }} is offline, and takes no disks."
           runbook: docs/reference/alerts.md#fleetstoragepooloffline
+      - alert: FleetNetworkBroken
+        expr: max by (node) (node_network_broken) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Guests of {{ $labels.node }} are cut off from their network, or can get round its filters."
+          runbook: docs/reference/alerts.md#fleetnetworkbroken
       - alert: FleetNodeEmulated
         expr: max by (node) (node_emulated) == 1
         for: 5m
@@ -311,6 +318,13 @@ groups:
         annotations:
           summary: "{{ $value }} domains of {{ $labels.node }} differ from the ledger."
           runbook: docs/reference/alerts.md#fleetdomainsdiffer
+      - alert: FleetNodesInQuestion
+        expr: max(scheduler_nodes_in_question) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Since a restore of the ledger, {{ $value }} nodes keep guests from booting."
+          runbook: docs/reference/alerts.md#fleetnodesinquestion
       - alert: FleetReservationClamped
         expr: max(increase(scheduler_capacity_reservation_clamps_total[1h])) > 0
         labels: {severity: info}
@@ -391,6 +405,20 @@ groups:
         annotations:
           summary: "{{ $value }} constraints of instances do not hold."
           runbook: docs/reference/alerts.md#fleetrulesbroken
+      - alert: FleetDuplicateAddress
+        expr: max(scheduler_duplicate_addresses) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} addresses belong to more than one instance."
+          runbook: docs/reference/alerts.md#fleetduplicateaddress
+      - alert: FleetUndeletableLeftovers
+        expr: sum(max by (node) (node_undeletable_leftovers)) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The pools of {{ $value }} nodes have leftovers that fleet could not delete."
+          runbook: docs/reference/alerts.md#fleetundeletableleftovers
       - alert: FleetSnapshotsOverdue
         expr: max by (namespace) (scheduler_snapshots_overdue) > 0
         for: 15m
@@ -431,3 +459,12 @@ groups:
         annotations:
           summary: "The claim of {{ $labels.namespace }} ends in {{ $value | humanizeDuration }}."
           runbook: docs/reference/alerts.md#fleetclaimends
+
+  - name: fleet-conditions
+    rules:
+      - alert: FleetCondition  # its label `severity` is that of the condition
+        expr: max by (id, kind, severity) (fleet_condition{has_alert="false", is_quiet="false", severity!="info"}) == 1
+        for: 5m
+        annotations:
+          summary: "The condition {{ $labels.id }} needs a person. `fleet status` says what to do."
+          runbook: docs/reference/alerts.md#fleetcondition

@@ -10,10 +10,10 @@ from fleet.client import Client
 from fleet.ledger.db.database import Database
 from fleet.services.base.idempotency import new_secret
 from tests.ansible.controller import Controller
-from tests.e2e.served import METRICS
-from tests.support.fleet_setup import execute
-from tests.support.scripted_api import dead_host
-from tests.support.tls_api import ServedWithTls
+from tests.support.api.scripted_api import dead_host
+from tests.support.api.served import METRICS
+from tests.support.api.tls_api import ServedWithTls
+from tests.support.ledger.fleet_setup import execute
 
 pytestmark = pytest.mark.system
 

@@ -11,11 +11,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from fleet.client import Client, Unauthenticated
 from fleet.services.base.idempotency import new_secret
-from fleet.trial.control_plane import LocalControlPlane
 from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
-from tests.servers import free_port
-from tests.support.scripted_api import dead_host
+from tests.support.api.scripted_api import dead_host
+from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 
 pytestmark = pytest.mark.system
 
@@ -34,7 +33,7 @@ USER_DATA = "#cloud-config\npassword: sesame-in-user-data\n"
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory, redis_server):
     state = tmp_path_factory.mktemp("cluster") / "var"
-    with LocalControlPlane(port=free_port(), state=state, simulated=NODES, redis_url=redis_server.url()) as running:
+    with preset_plane(state, NO_CACHE, simulated=NODES, redis_url=redis_server.url()) as running:
         yield running
 
 
@@ -507,6 +506,7 @@ def test_failed_task_does_not_quote_a_literal_key(controller, plane, dead_url):
 def test_network_and_an_instance_that_names_it(controller):
     network = partial(task, "network", name="prod")
     settings = {"subnet": "2001:DB8::/64", "gateway": "2001:db8:0::1", "range": "2001:db8::0010-2001:db8::20"}
+    settings |= {"second_subnet": "192.0.2.0/24", "second_range": "192.0.2.10-192.0.2.20", "exclude": ["2001:DB8::1F"]}
     member = partial(task, "instance", name="member", networks=["prod"], **SMALL)
 
     played = controller.play(
@@ -529,3 +529,18 @@ def test_network_and_an_instance_that_names_it(controller):
     assert_outcomes(played)
     cleared = played["changed: clear"]["network"]
     assert (cleared["gateway"], cleared["filter"], cleared["addresses_used"]) == (None, False, 1)
+    assert (cleared["second_range"], cleared["exclude"]) == ("192.0.2.10-192.0.2.20", ["2001:db8::1f"])
+
+
+def test_default_restart_of_the_cluster_is_no_drift(controller, admin, request):
+    admin.request("PUT", "/admin/config/DEFAULT_RESTART", {"value": "on-failure"})
+    request.addfinalizer(lambda: admin.request("DELETE", "/admin/config/DEFAULT_RESTART"))
+    plain = task("instance", name="plain", **SMALL)
+    never = task("instance", name="never", restart=False, **SMALL)
+
+    played = controller.play({"changed: plain": plain, "ok: plain": plain, "changed: no": never, "ok: no": never})
+
+    assert_outcomes(played)
+    assert [admin.instances.get(name).restart for name in ("plain", "never")] == ["on-failure", "no"]
+    for name in ("plain", "never"):
+        admin.instances.delete(name).wait()

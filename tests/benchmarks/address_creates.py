@@ -4,12 +4,12 @@ import random
 import time
 from contextlib import ExitStack
 from dataclasses import replace
+from ipaddress import IPv4Address
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch
-from fleet.ledger.networks import allocation, changes
-from fleet.ledger.records import addresses
+from fleet.ledger.networks import addresses, allocation, changes
 from fleet.model.cluster_network import ClusterNetwork
 from tests.benchmarks.create_comparison import TENANTS, in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
@@ -18,7 +18,7 @@ from tests.benchmarks.load import mixed
 from tests.benchmarks.stage import Stage, stage
 from tests.benchmarks.storage_creates import cost_ratio
 from tests.servers import MariaDBServer
-from tests.support import fleet_setup
+from tests.support.ledger import fleet_setup
 
 PLAIN = "no address"
 AUTOMATIC = "an address from a range of 60,000 that is 90 % full"
@@ -55,8 +55,9 @@ def _fill(built: Stage) -> str:
     """One instance holds the addresses, which are scattered at random. Return its uuid."""
     node_id = fleet_setup.rows(built.database, "SELECT id FROM nodes LIMIT 1")[0]["id"]
     holder = fleet_setup.admitted(built.database, fleet_setup.ask(node_id, namespace=TENANTS[0]))
-    assert NETWORK.address_range is not None
-    used = random.Random(0).sample(list(NETWORK.address_range.round_after(None)), USED)
+    assert NETWORK.range is not None
+    first, last = (int(IPv4Address(end)) for end in NETWORK.range.split("-"))
+    used = [str(IPv4Address(number)) for number in random.Random(0).sample(range(first, last + 1), USED)]
 
     def insert(conn: Connection) -> None:
         for first in range(0, USED, 1000):

@@ -12,8 +12,8 @@ from tests.benchmarks.figures import Figure
 from tests.libvirt_node import LibvirtNode, libvirt_node
 from tests.provision import UNPACKED
 from tests.servers import MariaDBServer
-from tests.support.production_site import MARIADB_OPTIONS
-from tests.support.terminal import ESCAPE
+from tests.support.programs.terminal import ESCAPE
+from tests.support.scale.production_site import MARIADB_OPTIONS
 
 ADDED_MS_MAX = 50
 KEYS_PER_ROUND = 40

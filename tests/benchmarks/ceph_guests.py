@@ -28,8 +28,8 @@ from tests.benchmarks.snapshots import seconds_of
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.libvirt_node import NETWORKS, WORK_SECONDS_MAX, LibvirtNode, joined_node, libvirt_node
 from tests.servers import MariaDBServer, wait_until
-from tests.support.ceph import Ceph, fetch_ceph_packages, running_ceph
-from tests.support.production_site import MARIADB_OPTIONS
+from tests.support.scale.production_site import MARIADB_OPTIONS
+from tests.support.storage.ceph import Ceph, fetch_ceph_packages, running_ceph
 
 SETTINGS = {"NODE_STORAGE_POOLS": "vms=rbd:vms@ceph"}
 SIZE = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}

@@ -17,7 +17,7 @@ import psutil
 
 from fleet.client import Client
 from fleet.ledger.nodes import node_registry, samples
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
@@ -26,6 +26,8 @@ from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, SIZES, Bodies, Load, drive, joined, median_of, mixed, plain
 from tests.benchmarks.peer import (
+    COST_RATIO_MAX,
+    CREATE_RATIO_MAX,
     FLEET,
     PEER,
     TURNS_PER_ROUND,
@@ -36,9 +38,9 @@ from tests.benchmarks.peer import (
 )
 from tests.benchmarks.stage import METRICS, ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
-from tests.support import large_fleet
-from tests.support.gpu_setup import card
-from tests.support.production_site import production_site
+from tests.support.ledger.gpu_setup import card
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import production_site
 
 LARGE = "fleet with 5,000 nodes"
 BARE = "bare HTTP"
@@ -227,7 +229,8 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
             of_work = {f"{work}, {name}": variant for name, variant in variants.items()}
             own, peers = in_turns(server, of_work, clients, pace).values()
             name = f"processor time of a create, {_clients(clients)}, {work}"
-            figures += [*own, *peers, against_peer(name, own.processor_time, peers.processor_time)]
+            bar = CREATE_RATIO_MAX if work == MIXED else COST_RATIO_MAX
+            figures += [*own, *peers, against_peer(name, own.processor_time, peers.processor_time, bar)]
     return figures
 
 

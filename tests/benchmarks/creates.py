@@ -15,7 +15,7 @@ from tests.benchmarks.load import Load, drive, median_of
 from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
 from tests.benchmarks.stage import stage as new_stage
 from tests.servers import MariaDBServer, free_port, wait_until
-from tests.support.batch_races import oversold_storage_trials, oversold_trials
+from tests.support.races.batch_races import oversold_storage_trials, oversold_trials
 
 CLIENTS = 16
 RACE_TRIALS = 1000

@@ -5,15 +5,16 @@ import time
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.sample import SampleIn
-from fleet.services.tasks.recovery_forecast import Forecaster, pause_after
+from fleet.services.fencing.recovery_forecast import Forecaster, pause_after
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.stage import METRICS, Stage, stage
 from tests.benchmarks.survival import fill_up
 from tests.servers import MariaDBServer
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
 
 NODES = 1000
 SETTINGS = {"RAM_OVERCOMMIT_RATIO": "1.0", "CPU_OVERCOMMIT_RATIO": "4.0"}

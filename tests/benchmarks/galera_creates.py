@@ -10,8 +10,8 @@ from tests.benchmarks.load import mixed
 from tests.benchmarks.stage import stage
 from tests.benchmarks.storage_creates import NODES, cost_ratio
 from tests.servers import MariaDBServer
-from tests.support.galera import GaleraCluster
-from tests.support.production_site import MARIADB_OPTIONS
+from tests.support.databases.galera import GaleraCluster
+from tests.support.scale.production_site import MARIADB_OPTIONS
 
 SINGLE = "a single server"
 GALERA = "Galera"

@@ -7,15 +7,16 @@ from contextlib import closing
 
 from fleet.ledger.checks import retention
 from fleet.ledger.nodes import load_history
-from fleet.ledger.records import leases
+from fleet.ledger.records.control_plane import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.services.runtime.reconciler import RETENTION_BACKLOG_SECONDS
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
-from tests.support import large_fleet, time_travel
-from tests.support.fleet_setup import execute, rows
-from tests.support.production_site import ProductionSite, production_site
-from tests.support.releases import Release
+from tests.support.databases import time_travel
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.programs.releases import Release
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import ProductionSite, production_site
 
 NODES = 1000
 GUESTS = 20

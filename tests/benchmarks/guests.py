@@ -23,7 +23,7 @@ from tests.benchmarks.stage import ProcessorTime
 from tests.libvirt_node import DAEMONS, LibvirtNode, libvirt_node
 from tests.provision import UNPACKED
 from tests.servers import MariaDBServer
-from tests.support.production_site import MARIADB_OPTIONS
+from tests.support.scale.production_site import MARIADB_OPTIONS
 
 IMAGE = "boot-sector"
 ADDED_MS_MAX = 150

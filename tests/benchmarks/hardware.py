@@ -19,7 +19,7 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import in_rotation
 from tests.benchmarks.stage import stage
 from tests.servers import MariaDBServer
-from tests.support.cell_offers import DEVICE, cell, supplies_of
+from tests.support.placement.cell_offers import DEVICE, cell, supplies_of
 
 CELLS = tuple(cell(number, 12, pages_mb={2: 16_384, 1024: 16_384}, groups=[1] * 4) for number in range(4))
 DEDICATED = {**SIZE, "cpus": 4, "dedicated": True, "huge_pages_mb": 2, "custom_resources": {DEVICE: 1}}

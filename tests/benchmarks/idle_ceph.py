@@ -12,11 +12,11 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.idle_node import Schedule
 from tests.libvirt_node import NODE, libvirt_node
 from tests.servers import wait_until
-from tests.support.ceph import Ceph, fetch_ceph_packages, running_ceph
+from tests.support.storage.ceph import Ceph, fetch_ceph_packages, running_ceph
 
 WHOLE = Schedule(settle_seconds=75, window_seconds=300)
 QUICK = Schedule(settle_seconds=0, window_seconds=16)
-# A call for each guest would give at least 1. Up to 11 periodic calls can fall into only one of the two windows.
+# A call for each guest would give at least 1. The rest is for periodic calls that fall into only one of the windows.
 CALLS_PER_GUEST_MAX = 0.75
 SETTINGS = {"NODE_STORAGE_POOLS": "vms=rbd:vms@ceph", "NODE_DISK_RESERVATION_GB": "1"}
 GUEST = {"image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1, "pool": "vms"}

@@ -20,9 +20,9 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
-from tests.support import large_fleet
-from tests.support.production_site import START_SECONDS_MAX, ProductionSite
-from tests.support.releases import Release
+from tests.support.programs.releases import Release
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import START_SECONDS_MAX, ProductionSite
 
 NODES = 1000
 SETTLE_SECONDS = 3  # for the first calls of the last nodes

@@ -19,8 +19,8 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET
 from tests.hypervisor.conftest import LibvirtHost
 from tests.libvirt_node import NETWORKS, NODE
-from tests.support.production_site import START_SECONDS_MAX, Node, ProductionSite, production_site
-from tests.support.releases import Release
+from tests.support.programs.releases import Release
+from tests.support.scale.production_site import START_SECONDS_MAX, Node, ProductionSite, production_site
 
 GUESTS = 3
 CALLS_PER_MINUTE_MAX = 4

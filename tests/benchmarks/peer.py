@@ -7,14 +7,15 @@ from functools import partial
 from typing import TypeVar
 
 from tests.benchmarks.figures import Figure
-from tests.support import large_fleet
-from tests.support.production_site import Node, ProductionSite, production_site
-from tests.support.releases import TODAY, Release, installed
+from tests.support.programs.releases import TODAY, Release, installed
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import Node, ProductionSite, production_site
 
 T = TypeVar("T")
-PEER = "63217bf3"  # release 0.3.0
+PEER = "2c87721d"  # release 0.4.0
 FLEET = TODAY.name
 COST_RATIO_MAX = 1.10
+CREATE_RATIO_MAX = 1.05  # for mixed creates, and for a whole create
 # A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.
 TURNS_PER_ROUND = 8
 
@@ -52,6 +53,6 @@ def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Seque
     return [turns[first : first + per_round] for first in range(0, len(turns), per_round)]
 
 
-def against_peer(name: str, own: Figure, peers: Figure) -> Figure:
+def against_peer(name: str, own: Figure, peers: Figure, at_most: float = COST_RATIO_MAX) -> Figure:
     """The ratio of two costs, with its bar."""
-    return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=COST_RATIO_MAX)
+    return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=at_most)

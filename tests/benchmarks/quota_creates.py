@@ -14,8 +14,8 @@ from tests.benchmarks.load import mixed
 from tests.benchmarks.stage import Stage, stage
 from tests.benchmarks.storage_creates import cost_ratio
 from tests.servers import MariaDBServer
-from tests.support import fleet_setup
-from tests.support.quota_setup import set_quota
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.quota_setup import set_quota
 
 PLAIN = "no quota"
 TENANT = "large"

@@ -12,8 +12,8 @@ from fleet.model.request import PlacementRequest
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.rebalance import plan_rebalance
 from tests.benchmarks.figures import Figure
-from tests.support.balancing import COMPARISONS, descent, uneven_fleet
-from tests.support.move_planning import World, request_for
+from tests.support.placement.balancing import COMPARISONS, descent, uneven_fleet
+from tests.support.placement.move_planning import World, request_for
 
 INSTANCES_PER_NODE = 10
 

@@ -6,7 +6,7 @@ import statistics
 import threading
 
 from fleet.ledger.checks.reconcile import PassReport, reconcile
-from fleet.ledger.records import cluster_config, leases
+from fleet.ledger.records.control_plane import cluster_config, leases
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import START_SECONDS_MAX, Load, drive
 from tests.benchmarks.stage import Stage, token_of

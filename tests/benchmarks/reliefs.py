@@ -20,7 +20,7 @@ from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout
 from fleet.services.tasks.steps import COPIED_MB_PER_SECOND, SET_UP_SECONDS
 from tests.benchmarks.figures import Figure
-from tests.support.move_planning import World, request_for
+from tests.support.placement.move_planning import World, request_for
 
 THREADS = 32
 DAY = 1440  # the clock counts minutes

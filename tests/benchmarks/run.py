@@ -61,8 +61,8 @@ from tests.benchmarks.others import Others
 from tests.benchmarks.peer import peer_release
 from tests.benchmarks.stage import Stage, stage
 from tests.servers import MariaDBServer
-from tests.support.production_site import MARIADB_OPTIONS
-from tests.support.releases import TODAY, Release
+from tests.support.programs.releases import TODAY, Release
+from tests.support.scale.production_site import MARIADB_OPTIONS
 
 NAMES = (
     "decide",

@@ -18,7 +18,7 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model import storage_pools
 from fleet.model.hardware import HardwareOffer
 from fleet.model.sample import SampleIn

@@ -15,7 +15,7 @@ from fleet.client import Client
 from fleet.hypervisor.contract import Abilities
 from fleet.ledger.capacity import cluster
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.features import Feature
 from fleet.model.storage_pools import PoolSample, resource_name
 from fleet.model.units import GIB
@@ -24,7 +24,7 @@ from tests.benchmarks.create_comparison import NAMESPACES, TENANTS, Measured, Va
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Bodies, mixed
-from tests.benchmarks.peer import PEER, peer_release
+from tests.benchmarks.peer import COST_RATIO_MAX, PEER, peer_release
 from tests.benchmarks.stage import METRICS, Stage, stage
 from tests.servers import MariaDBServer
 
@@ -61,7 +61,7 @@ def beside_local_disks(server: MariaDBServer, pace: Pace) -> list[Figure]:
     figures.append(cost_ratio(measured, SHARED, LOCAL, at_most=1.25))
     figures.append(cost_ratio(measured, FROM_PYTHON, LOCAL, at_most=1.5))
     if peer is not None:
-        figures.append(cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=1.05))
+        figures.append(cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=COST_RATIO_MAX))
     return figures
 
 

@@ -10,7 +10,8 @@ from uuid import uuid4
 from fleet.ledger.apply import apply
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.plan import AddCharge, Guards, Plan
-from fleet.ledger.records import cluster_config, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instances import NewInstance
 from fleet.model.admission import Admitted
 from fleet.model.lifecycle import InstanceState
@@ -22,8 +23,8 @@ from tests.benchmarks.load import drive
 from tests.benchmarks.peer import FLEET, PEER, against_peer, peer_release
 from tests.benchmarks.stage import Stage, serving, stage, token_of
 from tests.servers import MariaDBServer, wait_until
-from tests.support import surviving
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
+from tests.support.placement import surviving
 
 NODES = 1000
 SETTINGS = {"SURVIVE": "node", "RAM_OVERCOMMIT_RATIO": "1.0", "CPU_OVERCOMMIT_RATIO": "4.0"}

@@ -11,7 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 import psutil
@@ -19,8 +19,8 @@ import psutil
 from fleet.client import Client
 from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
-from fleet.ledger.records import cluster_config, leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.control_plane import cluster_config, leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.services.monitoring import (
     exceeded_limits,
     expiring,
@@ -31,12 +31,13 @@ from fleet.services.monitoring import (
     verification,
 )
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import COST_RATIO_MAX, FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
 from tests.servers import HOST
-from tests.support import fleet_history, fleet_setup, large_fleet
-from tests.support.production_site import ProductionSite, production_site
-from tests.support.releases import Release
+from tests.support.ledger import fleet_setup
+from tests.support.programs.releases import Release
+from tests.support.scale import fleet_history, large_fleet
+from tests.support.scale.production_site import ProductionSite, production_site
 
 SMALL = 1000
 LARGE = 10_000
@@ -46,7 +47,6 @@ MARIADB_OPTIONS = ("--innodb-buffer-pool-size=3G", "--innodb-log-file-size=1G") 
 CREATES = 200  # before any view, so that the worker has the memory of one that places instances
 LEASE_SECONDS = 3600
 TENANT = "tenant-1"
-METRICS_RATIO_MAX = 0.5
 # Between two scrapes of deploy/monitoring/prometheus.yml, a quarter of the nodes send a sample.
 NEW_SAMPLES = "UPDATE node_metrics SET updated_at = {now} WHERE MOD(node_id, 4) = 0"
 OF_EVERY_OVERVIEW = ("/attention", "/instances?limit=8", "/decisions?limit=8")
@@ -111,7 +111,7 @@ def measure(peer: Release | None, rounds: int) -> list[Figure]:
         releases = {FLEET: large}
         if peer is not None:
             releases[PEER] = stack.enter_context(_viewer(sites[LARGE], peer))
-        figures += _beside_peer(releases, "/admin/resources", rounds, COST_RATIO_MAX)
+        figures += _beside_peer(releases, "/admin/resources", rounds)
         large.milliseconds("admin", ["/metrics", *LONGEST_PAGES])
         name = f"memory of an API worker at {LARGE:,} nodes, after all views"
         detail = f"{before_mb:.0f} MB before any view"
@@ -128,7 +128,7 @@ def metrics(peer: Release | None, rounds: int) -> list[Figure]:
             viewers[PEER] = stack.enter_context(_viewer(site, peer))
             differences = _series_of_nodes(viewers[FLEET]) ^ _series_of_nodes(viewers[PEER])
             assert not differences, sorted(differences)[:10]
-        return _beside_peer(viewers, "/metrics", rounds, METRICS_RATIO_MAX)
+        return _beside_peer(viewers, "/metrics", rounds)
 
 
 def _series_of_nodes(viewer: Viewer) -> set[bytes]:
@@ -174,7 +174,7 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
         guest_troubles.store(db, lease)
 
 
-def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int, ratio_max: float) -> list[Figure]:
+def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int) -> list[Figure]:
     for viewer in viewers.values():
         viewer.send("GET", path)  # warms up
     turns = defaultdict(list)
@@ -188,7 +188,7 @@ def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int, ratio_ma
         costs[name] = Figure(name=title, value=statistics.median(medians), unit="ms", rounds=medians)
     figures = list(costs.values())
     if PEER in costs:
-        figures.append(replace(against_peer(path, costs[FLEET], costs[PEER]), at_most=ratio_max))
+        figures.append(against_peer(path, costs[FLEET], costs[PEER]))
     return figures
 
 

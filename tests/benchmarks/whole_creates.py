@@ -19,10 +19,12 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from fleet.client import Client
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
 from tests.benchmarks.peer import (
+    COST_RATIO_MAX,
+    CREATE_RATIO_MAX,
     FLEET,
     PEER,
     against_peer,
@@ -32,10 +34,10 @@ from tests.benchmarks.peer import (
 )
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
-from tests.support import large_fleet
-from tests.support.fleet_setup import execute, rows
-from tests.support.production_site import Node, ProductionSite, production_site
-from tests.support.releases import TODAY, Release
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.programs.releases import TODAY, Release
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import Node, ProductionSite, production_site
 
 NODES = 1000
 WORKERS = 8
@@ -130,7 +132,8 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
             figures += [rate, costs[name]]
         if PEER in costs:
             title = f"whole {kind}, processor time"
-            figures.append(against_peer(title, costs[FLEET], costs[PEER]))
+            bar = CREATE_RATIO_MAX if kind == "create" else COST_RATIO_MAX
+            figures.append(against_peer(title, costs[FLEET], costs[PEER], bar))
     return figures
 
 

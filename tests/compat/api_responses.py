@@ -13,8 +13,8 @@ from starlette.testclient import TestClient
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from tests.support import time_travel
-from tests.support.api_client import client_for
+from tests.support.api.api_client import client_for
+from tests.support.databases import time_travel
 
 QUERIES = {
     "/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1",

@@ -34,10 +34,10 @@ from tests.compat.scenario import basics, equipment, maintenance, open_work, sna
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
-from tests.e2e.served import As, Served
 from tests.servers import MariaDBServer, RedisServer, fresh_database
-from tests.support import time_travel
-from tests.support.fleet_setup import execute
+from tests.support.api.served import As, Served
+from tests.support.databases import time_travel
+from tests.support.ledger.fleet_setup import execute
 
 SAMPLE_AGE_MAX_SECONDS = 500
 CONTROL_HOST = "control"

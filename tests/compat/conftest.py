@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.compat.installation import Installation, Release
-from tests.faults.rig import Rig
+from tests.support.rigs.rig import Rig
 
 
 @pytest.fixture

@@ -7,17 +7,19 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import httpx
 import pytest
 
 from fleet.ledger.db import migrate
+from tests.compat.api_responses import answers, login
 from tests.deploy.roots import REPOSITORY
-from tests.e2e.served import clean_environment
-from tests.faults.api_load import Api, wait_for, wait_until_all_is_done
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import HOST
-from tests.support.fleet_setup import execute, rows
-from tests.support.forked_daemons import ForkedDaemon
-from tests.support.releases import installed
+from tests.support.api.served import clean_environment
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.programs.forked_daemons import ForkedDaemon
+from tests.support.programs.releases import installed
+from tests.support.rigs.api_load import Api, wait_for, wait_until_all_is_done
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 
 
 class Release(NamedTuple):
@@ -31,7 +33,7 @@ FIRST = Release("0.1.0-preview", "3580f2e", "r0009", has_node_tokens=False)
 SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 FOURTH = Release("0.3.0", "63217bf3", "r0022", has_node_tokens=True)
-FIFTH = Release("0.4.0", "d53c1ee4", "r0027", has_node_tokens=True)
+FIFTH = Release("0.4.0", "2c87721d", "r0027", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
@@ -154,6 +156,25 @@ class Installation:
         answer = self.api.client().call(method, path, body or None)
         assert 200 <= answer.status < 300, answer
         return answer.body
+
+    def finish(self, method: str, path: str, **body: Any) -> None:
+        wait_until_all_is_done(self.rig)
+        self.call(method, path, **body)
+        wait_until_all_is_done(self.rig)
+
+    def failing_reads(self) -> list[str]:
+        """Call each GET route of the running release, for each object."""
+        responses: list[httpx.Response] = []
+        url = f"http://{HOST}:{self.api.port}"
+        with httpx.Client(
+            base_url=url, timeout=WAIT_SECONDS_MAX, event_hooks={"response": [responses.append]}
+        ) as client:
+            token = login(client, "system", (self.rig.folder / "admin.key").read_text().strip()).json()["token"]
+            client.headers["Authorization"] = f"Bearer {token}"
+            for deleted in answers(client)["/instances?state=deleted"]["items"]:
+                client.get(f"/instances/{deleted['uuid']}")
+            client.get("/metrics")
+        return [f"{one.url.path}: {one.text}" for one in responses if one.status_code not in {200, 404}]
 
     def create(self, name: str, node: str, **fields: Any) -> str:
         fields = {"cpus": 1, "memory_mb": 256, "disk_gb": 1, "placement": {"node": node}} | fields

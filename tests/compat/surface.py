@@ -15,7 +15,7 @@ from fleet.api.problems import CODES
 from fleet.config.keys import KEYS
 from fleet.placement.stage import Filter, all_stages, own_strategies
 from fleet.services.monitoring.metric_catalogue import GAUGES
-from tests.support.event_page import FIGURES, KNOWN
+from tests.support.api.event_page import FIGURES, KNOWN
 from tools.reference.cli import command_tree
 from tools.reference.metrics import PROCESS_METRICS, metric_names
 

@@ -22,7 +22,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
 from fleet.ledger.nodes import abilities, outages
 from fleet.ledger.records import instances as instance_records
-from fleet.ledger.records import leases, snapshot_hosts, snapshot_schedules
+from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
@@ -34,11 +35,11 @@ from tests.compat.api_responses import api, login
 from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import unpack
 from tests.compat.sql_script import load
-from tests.e2e.served import METRICS, clean_environment
 from tests.servers import wait_until
-from tests.support import time_travel
-from tests.support.fleet_setup import execute, rows
-from tests.support.forked_daemons import ForkedDaemon
+from tests.support.api.served import METRICS, clean_environment
+from tests.support.databases import time_travel
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.programs.forked_daemons import ForkedDaemon
 
 SCRIPTS = baseline_files.matching("*.sql")
 OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]

@@ -13,11 +13,11 @@ from tests.compat.installation import (
     Installation,
     from_releases,
 )
-from tests.e2e.served import METRICS
-from tests.faults.api_load import wait_for, wait_until_all_is_done
-from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.servers import HOST
-from tests.support.fleet_setup import execute
+from tests.support.api.served import METRICS
+from tests.support.ledger.fleet_setup import execute
+from tests.support.rigs.api_load import wait_for, wait_until_all_is_done
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 

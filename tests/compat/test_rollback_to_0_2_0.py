@@ -9,10 +9,10 @@ import pytest
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db import migrate
 from tests.compat.installation import NODES, THIRD, Installation, from_releases
-from tests.faults.api_load import Api, wait_until_all_is_done
-from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.servers import HOST
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
+from tests.support.rigs.api_load import Api, wait_until_all_is_done
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 

@@ -2,21 +2,17 @@
 
 import json
 import subprocess
-from typing import Any
 
-import httpx
 import pytest
 
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db import migrate
-from tests.compat.api_responses import answers, login
 from tests.compat.installation import FOURTH, NODES, Installation, from_releases
-from tests.e2e.served import clean_environment
-from tests.faults.api_load import wait_for, wait_until_all_is_done
-from tests.faults.rig import WAIT_SECONDS_MAX
-from tests.servers import HOST
-from tests.support.fleet_setup import rows
-from tests.support.releases import TODAY
+from tests.support.api.served import clean_environment
+from tests.support.ledger.fleet_setup import rows
+from tests.support.programs.releases import TODAY
+from tests.support.rigs.api_load import wait_for
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -28,12 +24,6 @@ HISTORY = {"stored moves of disks", "stored rescues"}
 
 def in_use(fleet: Installation) -> set[str]:
     return {blocker.feature for blocker in blockers(fleet.rig.db, FOURTH.revision)} - HISTORY
-
-
-def finish(fleet: Installation, method: str, path: str, **body: Any) -> None:
-    wait_until_all_is_done(fleet.rig)
-    fleet.call(method, path, **body)
-    wait_until_all_is_done(fleet.rig)
 
 
 def ctl(fleet: Installation, command: str) -> tuple[int, set[str]]:
@@ -58,13 +48,13 @@ def use_and_leave_rbd(fleet: Installation) -> None:
     fleet.call("PUT", "/admin/config/NEW_DISKS_POOL", value="vms")
     fleet.create("in-ceph", "n1", pool="vms", data_disks=[{"name": "data", "size_gb": 1, "pool": "vms"}])
     fleet.create("only-root", "n1", pool="vms")
-    finish(fleet, "POST", "/instances/only-root/snapshots", name="from-ceph")
-    finish(fleet, "DELETE", "/instances/only-root")
+    fleet.finish("POST", "/instances/only-root/snapshots", name="from-ceph")
+    fleet.finish("DELETE", "/instances/only-root")
     assert in_use(fleet) == {"a node with an RBD pool", "a root disk outside the pool default", "a pool for new disks"}
 
     fleet.call("PUT", "/admin/config/NEW_DISKS_POOL", value="default")
     for disk in ("root", "data"):
-        finish(fleet, "POST", f"/instances/in-ceph/disks/{disk}/move", pool="default")
+        fleet.finish("POST", f"/instances/in-ceph/disks/{disk}/move", pool="default")
     assert in_use(fleet) == {"a node with an RBD pool"}
     fleet.stop("all nodes")
     fleet.restart("resources", *NODES)
@@ -78,8 +68,8 @@ def use_and_leave_restricted_network(fleet: Installation) -> None:
     assert "automatic addresses, filters or changed networks" in in_use(fleet)
     assert fleet.api.client().create("outsider", networks=["own"]).status == 403
 
-    finish(fleet, "POST", f"/instances/{uuid}/snapshots", name="of-addressed")
-    finish(fleet, "DELETE", f"/instances/{uuid}")
+    fleet.finish("POST", f"/instances/{uuid}/snapshots", name="of-addressed")
+    fleet.finish("DELETE", f"/instances/{uuid}")
     fleet.call("DELETE", "/networks/own")
 
 
@@ -100,27 +90,14 @@ def use_and_leave_guest_options(fleet: Installation) -> None:
     fleet.call("POST", "/images", name="tools", path=str(file))
     fleet.call("PATCH", "/auth/namespaces/shop/ceilings", disk_iops=100)
     fleet.create("limited", "n1", disk_rate_mb=10, shutdown_seconds=300)
-    finish(fleet, "POST", "/instances/limited/stop")
-    finish(fleet, "POST", "/instances/limited/rescue", image="tools")
+    fleet.finish("POST", "/instances/limited/stop")
+    fleet.finish("POST", "/instances/limited/rescue", image="tools")
     assert in_use(fleet) == {"ceilings on rates", "rate limits", "a shutdown timeout", "a rescue"}
 
     fleet.call("PATCH", "/auth/namespaces/shop/ceilings", disk_iops=0)
-    finish(fleet, "POST", "/instances/limited/stop")
+    fleet.finish("POST", "/instances/limited/stop")
     fleet.call("PATCH", "/instances/limited", disk_rate_mb=0, shutdown_seconds=60)
-    finish(fleet, "POST", "/instances/limited/start")
-
-
-def failing_reads(fleet: Installation) -> list[str]:
-    """Call each GET route of the running release, for each object."""
-    responses: list[httpx.Response] = []
-    url = f"http://{HOST}:{fleet.api.port}"
-    with httpx.Client(base_url=url, timeout=WAIT_SECONDS_MAX, event_hooks={"response": [responses.append]}) as client:
-        token = login(client, "system", (fleet.rig.folder / "admin.key").read_text().strip()).json()["token"]
-        client.headers["Authorization"] = f"Bearer {token}"
-        for deleted in answers(client)["/instances?state=deleted"]["items"]:
-            client.get(f"/instances/{deleted['uuid']}")
-        client.get("/metrics")
-    return [f"{one.url.path}: {one.text}" for one in responses if one.status_code not in {200, 404}]
+    fleet.finish("POST", "/instances/limited/start")
 
 
 @from_releases(FOURTH)
@@ -139,14 +116,14 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
 
     fleet.roll_back()
 
-    assert failing_reads(fleet) == []
+    assert fleet.failing_reads() == []
     fleet.create("addressed", "n1", namespace="shop", snapshot="of-addressed", networks=["lan"])
     fleet.create("only-root", "n1", snapshot="from-ceph")
     for name in ("in-ceph", "only-root", "addressed", "limited"):
-        finish(fleet, "POST", f"/instances/{name}/migrate", node="n2")
-        finish(fleet, "POST", f"/instances/{name}/resize", disk_gb=2)
+        fleet.finish("POST", f"/instances/{name}/migrate", node="n2")
+        fleet.finish("POST", f"/instances/{name}/resize", disk_gb=2)
         fleet.assert_all_run_on("n2", fleet.call("GET", f"/instances/{name}")["uuid"])
-    finish(fleet, "DELETE", "/instances/web-1")
+    fleet.finish("DELETE", "/instances/web-1")
     fleet.stop("reconciler")
     assert json.loads(fleet.run_old("daemons.reconciler", "--once"))["corrections"] == []
     assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []

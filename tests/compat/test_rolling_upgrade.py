@@ -17,9 +17,9 @@ from tests.compat.installation import (
     Installation,
     from_releases,
 )
-from tests.faults.api_load import LOST, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 from tests.servers import HOST
-from tests.support.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.rigs.api_load import LOST, Soak, assert_ledger_is_consistent, wait_for, wait_until_all_is_done
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -31,7 +31,7 @@ TRIPWIRE = f"""
 """
 
 
-@from_releases(FIRST, FOURTH, soak=(SECOND, THIRD, FIFTH))
+@from_releases(FIRST, FIFTH, soak=(SECOND, THIRD, FOURTH))
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -55,7 +55,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FOURTH, soak=(FIRST, SECOND, THIRD, FIFTH))
+@from_releases(FIFTH, soak=(FIRST, SECOND, THIRD, FOURTH))
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -95,7 +95,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(FOURTH, soak=(SECOND, THIRD, FIFTH))
+@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH))
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -130,7 +130,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(FOURTH, soak=(SECOND, THIRD, FIFTH))
+@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH))
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()

@@ -16,8 +16,8 @@ from fleet.model.pool_setting import PoolLocation, RbdLocation
 from fleet.storage.pool import Pool
 from fleet.storage.pools import Pools, make_pool_of_fixed_size
 from fleet.storage.volume import Volume
-from tests.support.ceph import Ceph
-from tests.support.rbd_images import opened
+from tests.support.storage.ceph import Ceph
+from tests.support.storage.rbd_images import opened
 
 
 class PoolKind(Protocol):

@@ -21,7 +21,7 @@ from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
 from fleet.storage.volume import Volume
 from tests.contract.pool_kinds import DirectoryKind, PoolKind, RbdKind
 from tests.servers import wait_until
-from tests.support.ceph import Ceph
+from tests.support.storage.ceph import Ceph
 
 GUEST = "00000000-0000-4000-8000-000000000001"
 OTHER = "00000000-0000-4000-8000-000000000002"
@@ -150,6 +150,23 @@ def test_pool_counts_what_guests_have_written(request: pytest.FixtureRequest, ki
 
     wait_until(rig.pool.guests_mb, seconds=60, what="the pool's statistics")
     assert rig.pool.guests_mb() < 16
+
+
+def test_pool_tells_an_undeletable_leftover_from_other_leftovers(rig: PoolRig) -> None:
+    def has_undeletable() -> bool:
+        pool = rig.kind.open()
+        pool.probe()
+        return pool.has_undeletable()
+
+    rig.volumes.create("data", 1)
+    rig.volumes.aside(SUFFIX).take_all()
+    assert not has_undeletable()
+
+    rig.volumes.aside(SUFFIX).rename("undeletable-1")
+    assert has_undeletable()
+
+    rig.pool.erase(f"{GUEST}.undeletable-1")
+    assert not has_undeletable()
 
 
 def test_root_disk_reads_as_its_image_and_keeps_it_when_set_aside(rig: PoolRig) -> None:

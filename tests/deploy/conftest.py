@@ -3,9 +3,9 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.images import build_wheel
-from tests.hypervisor.conftest import host_packages
+from tests.hypervisor.conftest import host_packages, hosts_folder
 
-__all__ = ["host_packages"]
+__all__ = ["host_packages", "hosts_folder"]
 
 
 @pytest.fixture(scope="session")

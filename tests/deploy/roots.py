@@ -65,6 +65,7 @@ def playbook(book: Path, inventory: Path, *arguments: str) -> Run:
         command,
         cwd=PLAYBOOKS,
         env=ansible_environment(),
+        stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         timeout=RUN_SECONDS,

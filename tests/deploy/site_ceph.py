@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tests.deploy import images
 from tests.deploy.site import PrivateNetwork
-from tests.support.ceph import SIZE_GB, Ceph, fetch_ceph_packages
+from tests.support.storage.ceph import SIZE_GB, Ceph, fetch_ceph_packages
 
 MONITOR_PORT = 3300
 

@@ -2,18 +2,21 @@
 
 import contextlib
 import subprocess
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from tests.deploy import images
 from tests.deploy.container_hosts import ContainerHost
 from tests.deploy.site import wait_until
-from tests.support.bmc import BMC
+from tests.support.hosts.bmc import BMC
 
 # The link goes first. Otherwise the kernel would close the connections of the killed processes, and so tell the peers.
 CHASSIS = """#!/bin/sh
 case "$1 $2 $3" in
 "get power ") sed -n 's/^populated /power:/p' {cgroup}/cgroup.events ;;
 "set power 0") ip link set dev {name} nomaster && echo 1 > {cgroup}/cgroup.kill ;;
+"set power 1") touch {on_request} ;;
 esac
 """
 
@@ -23,6 +26,7 @@ class Power:
         self.host = host
         self.site = host.site
         self.folder = host.site.folder / host.name / "bmc"
+        self._on_request = self.folder / "switch-on"
         subnet, _, number = host.address.rpartition(".")
         self.bmc_address = f"{subnet}.{int(number) + 100}"
 
@@ -34,7 +38,8 @@ class Power:
         settings = BMC["lan.conf"].replace("127.0.0.1 6230", f"{self.bmc_address} 623")
         (self.folder / "lan.conf").write_text(settings.replace("/root/bmc", str(self.folder)))
         (self.folder / "commands").write_text(BMC["commands"])
-        (self.folder / "chassis").write_text(CHASSIS.format(cgroup=self.host.cgroups[0], name=self.host.name))
+        chassis = CHASSIS.format(cgroup=self.host.cgroups[0], name=self.host.name, on_request=self._on_request)
+        (self.folder / "chassis").write_text(chassis)
         (self.folder / "chassis").chmod(0o755)
         self._change_bmc_address("add")
         [libraries] = self.folder.glob("usr/lib/*-linux-gnu")
@@ -57,6 +62,34 @@ class Power:
         finally:
             self._change_bmc_address("add")
 
+    @contextlib.contextmanager
+    def obeying_on(self) -> Iterator[None]:
+        """Otherwise the BMC accepts `on` without effect, because only this machine's namespaces can boot a host."""
+        ended = threading.Event()
+
+        def obey() -> None:
+            while not ended.wait(0.2):
+                if self._on_request.exists():
+                    self._on_request.unlink()
+                    if not self.is_on():
+                        self.restore()
+
+        self._on_request.unlink(missing_ok=True)
+        with ThreadPoolExecutor() as pool:
+            obeying = pool.submit(obey)
+            try:
+                yield
+            finally:
+                ended.set()
+            obeying.result()
+
+    def hang(self) -> None:
+        """It lasts until the power is cut."""
+        (self.host.cgroups[0] / "cgroup.freeze").write_text("1")
+
+    def is_hanging(self) -> bool:
+        return (self.host.cgroups[0] / "cgroup.freeze").read_text().strip() == "1"
+
     def is_on(self) -> bool:
         return "populated 1" in (self.host.cgroups[0] / "cgroup.events").read_text()
 
@@ -66,6 +99,7 @@ class Power:
 
     def restore(self) -> None:
         """A new network namespace has none of the old sockets, firewall rules and floating addresses."""
+        (self.host.cgroups[0] / "cgroup.freeze").write_text("0")
         self.site.run("ip", "link", "delete", "dev", self.host.name)
         self.site.run("ip", "netns", "delete", self.host.name)
         self.host.connect()

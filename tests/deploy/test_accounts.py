@@ -3,6 +3,8 @@
 import json
 import subprocess
 from contextlib import closing
+from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
@@ -13,17 +15,29 @@ import redis
 import yaml
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger.checks import retention
+from fleet.ledger.checks import future_times, retention
+from fleet.ledger.db import database_servers, galera_epoch
 from fleet.ledger.db.database import Database
+from fleet.ledger.db.driver_errors import DISK_FULL
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.schema import metadata
-from fleet.ledger.records import leases
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.snapshots import snapshot_hosts
+from fleet.measure.host_health import HostMeter
 from fleet.model.errors import DatabaseUnavailable
+from fleet.model.fence_devices import FenceDevice
 from fleet.model.lifecycle import InstanceState
+from fleet.services.audit import adopt
+from fleet.services.conditions import catalogue
+from fleet.services.inventory import nodes
+from fleet.services.runtime import host_report
 from tests.deploy.roots import PLAYBOOKS, playbook
-from tests.faults.api_load import Api, wait_for
-from tests.faults.rig import Rig
 from tests.servers import HOST, MariaDBServer
+from tests.support.databases.small_disk import SmallDisk
+from tests.support.rigs.api_load import Api, wait_for
+from tests.support.rigs.domains import foreign
+from tests.support.rigs.rig import Rig
 
 pytestmark = pytest.mark.system
 
@@ -77,13 +91,17 @@ def rendered(tmp_path_factory):
     return json.loads((folder / "rendered.json").read_text())
 
 
-@pytest.fixture(scope="module")
-def server(rendered):
-    server = MariaDBServer(options=["--ssl-cert=../cert.pem", "--ssl-key=../key.pem"])
+def server_with_tls(*options):
+    server = MariaDBServer(options=["--ssl-cert=../cert.pem", "--ssl-key=../key.pem", *options])
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem"
     names = ["-subj", "/CN=db", "-addext", f"subjectAltName=IP:{HOST}"]
     subprocess.run([*request.split(), *names], cwd=server.folder, capture_output=True, check=True)
-    with server:
+    return server
+
+
+@pytest.fixture(scope="module")
+def server(rendered):
+    with server_with_tls() as server:
         server.create_database("fleet")
         as_root(server, rendered["accounts"] + rendered["grants"])
         with closing(Database(url(server, "schema"))) as db:
@@ -110,6 +128,39 @@ def test_every_table_has_a_decision_for_each_daemon():
 
 def test_connections_count_control_processes_and_nodes_without_a_token(rendered):
     assert rendered["connections"] == 100 + 40 * (2 + 8) + 20 * (2 + 3)
+
+
+def test_api_names_a_full_disk_for_which_a_commit_of_the_reconciler_waits(rendered, monkeypatch):
+    monkeypatch.setattr(database_servers, "FULL_SECONDS", 0)  # as if each write came long after the last
+    server = server_with_tls("--log-bin=binlog", "--server-id=1")
+    disk = SmallDisk(server)
+    change = Sql("UPDATE tasks SET body = UUID() WHERE id = :row")
+
+    def connected(account):
+        return closing(Database(url(server, account), monotonic=lambda: 0))
+
+    def refusal(db, row, writes=1):
+        try:
+            for _ in range(writes):
+                db.unit(partial(change.run, row=row))
+        except DatabaseUnavailable as error:
+            return error.public_message
+        raise AssertionError("the full disk has refused no write")
+
+    with server, connected("reconciler") as reconciler, connected("api") as api, connected("api") as other_api:
+        server.create_database("fleet")
+        as_root(server, "CREATE TABLE tasks (id INT PRIMARY KEY, body CHAR(36)) SELECT seq AS id FROM seq_1_to_3")
+        as_root(server, rendered["accounts"] + rendered["grants"])
+        disk.fill()
+        assert refusal(reconciler, row=1, writes=500).startswith(DISK_FULL)
+
+        behind_its_lock = refusal(api, row=1)
+        behind_its_commit = refusal(other_api, row=2)
+        later = refusal(other_api, row=3)
+
+        assert behind_its_lock.startswith(f"{DISK_FULL}; nothing was decided")
+        assert behind_its_commit.startswith(DISK_FULL)
+        assert later.startswith(f"{DISK_FULL}; nothing was decided")
 
 
 def test_a_second_run_removes_extra_grants_and_a_third_changes_nothing(server, rendered):
@@ -225,12 +276,42 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
             call("GET", "/metrics")
         reconciler.terminate()
         assert reconciler.wait(120) == 0
+        probe_everything(server, rig.context)
+        record_lost_guest(server, rig)
+        assert bring_back_times(server) == []
         assert all(sweep_everything(server, rig.context.configuration()).values())
         assert rig.differences() == []
         assert not [log.name for log in tmp_path.glob("*.log") if "denied" in log.read_text()], rig.logs()
         # Clients try these commands and work without them.
         optional = ("client", "config|get")
         assert [entry for entry in rig.client.acl_log() if not entry["object"].startswith(optional)] == []
+
+
+def probe_everything(server, context):
+    """The daemon has ended before most probes were due again, or had a cause for their further statements."""
+    with closing(Database(url(server, "reconciler"))) as db:
+        host_report.report(db, "c1", HostMeter(paths=[], count_updates=lambda: 1))
+        snapshot_hosts.free_bytes_by_host(db, 60)
+        for probe in catalogue.probes(replace(context, database=db), {"n1": FenceDevice("fence_ipmilan", {})}):
+            list(probe.find())
+
+
+def record_lost_guest(server, rig):
+    """Its namespace and its image are unknown too."""
+    request = {"namespace": "lost", "image": "debian"}
+    domain = replace(foreign("lost"), owned=True, own_disk=True, request=request)
+    with closing(Database(url(server, "reconciler"))) as db:
+        assert galera_epoch.read(db) is None
+        adopt.record_instance(replace(rig.context, database=db), nodes.get(db, "n1"), domain, "lost", "test")
+
+
+def bring_back_times(server):
+    """MariaDB checks the grants of a statement even if it matches no row."""
+    with closing(Database(url(server, "reconciler"))) as db:
+        future_times.read_clock(db)
+        for moment in future_times.NODE_MOMENTS:
+            db.unit(partial(moment.move.run, name="none", node_id=0, old_us=1, new_us=1))
+        return future_times.bring_back(db, leases.acquire(db, "clock", "test", 600))
 
 
 def sweep_everything(server, config):

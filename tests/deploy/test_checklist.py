@@ -14,6 +14,7 @@ PAGES = ("operator/checklist.md", "operator/separate-hosts.md")
 CEPH_KEY = "AQC" + "d" * 35 + "=="
 SECRETS = {
     "bmc.password": "of the BMC",
+    "notify.url": "mailtos://fleet:password@smtp.example.org?to=ops@example.org\n",
     "fleet.conf": "[global]\nfsid = 0b1d3c1e-7a52-4f0e-9c11-5d1f6a2b3c4d\nmon_host = 192.0.2.1\n",
     "fleet.keyring": f"[client.fleet]\nkey = {CEPH_KEY}\n",
     "fleet-blocklist.keyring": f"[client.fleet-blocklist]\nkey = {CEPH_KEY.replace('d', 'e')}\n",

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import expiries
-from fleet.ledger.records.expiries import Issued
+from fleet.ledger.records.access import expiries
+from fleet.ledger.records.access.expiries import Issued
 from fleet.services.access.authentication import node_token
-from tests.support.certificates import certificate_until
-from tests.support.quick_schema import migrate_quickly
+from tests.support.api.certificates import certificate_until
+from tests.support.databases.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
 
@@ -35,6 +35,9 @@ def test_script_prints_the_first_expiries_and_fails_on_a_damaged_file(tmp_path):
     command = ["sh", SCRIPTS / "expiries.sh", "a", "absent", "b"]
 
     assert json.loads(subprocess.check_output(command, cwd=tmp_path)) == {"certificate": 2000, "authority": 8000}
+
+    (tmp_path / "b/last.pem").write_bytes(certificate_until(7000))
+    assert json.loads(subprocess.check_output(command, cwd=tmp_path)) == {"certificate": 3000, "authority": 8000}
 
     (tmp_path / "a/cert.pem").write_text("damaged")
     assert subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode != 0

@@ -12,10 +12,10 @@ import pytest
 from fleet.model.config_value import ConfigError
 from fleet.model.fence_devices import parse_devices
 from fleet.model.fencing import Power
-from fleet.services.recovery.fence_agent import AgentFailed, read_power
+from fleet.services.fencing.fence_agent import AgentFailed, read_power
 from tests.provision import FENCE_AGENTS, required
 from tests.servers import HOST
-from tests.support.tls_api import CERTIFICATE
+from tests.support.api.tls_api import CERTIFICATE
 
 pytestmark = pytest.mark.system
 

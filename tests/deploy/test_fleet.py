@@ -15,9 +15,11 @@ from tests.deploy.wire import CAPTURE, CAPTURING
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3000)]
 
 CONTROL, NODE = ("sf-api", "sf-reconciler"), ("sf-resources", "sf-worker")
+WATCHERS = ("sf-firewall", "sf-uplinks")
 DAEMONS = {"c1": CONTROL, "h1": NODE, "h2": NODE}
 UNITS = [(host, unit) for host in ("c1", "h1") for unit in DAEMONS[host]]
 INSTANCES = "/srv/my 9%n"  # systemd expands %n and splits at spaces
+ADD_PORT = "ip link add spare type veth peer name switch"
 GPUS = {"gpus": [{"uuid": "GPU-1", "model": "NVIDIA A100", "compute_cap": "8.0", "memory_mb": 40960}]}
 H2 = {"sf_node_ram_reservation_gb": "0.5", "sf_node_labels": {"rack": "b"}, "sf_gpu_inventory": GPUS}
 
@@ -75,10 +77,11 @@ def site(wheel, host_packages):
         site.write_inventory(
             sf_fleet_wheel=str(wheel),
             sf_instances_path=INSTANCES,
-            sf_node_networks="default=user",
+            sf_node_networks="default=user,lan=bridge:br0,nat=libvirt:default",
             sf_node_ram_reservation_gb=0.25,
             sf_node_cpu_reservation_threads=0,
             sf_node_disk_reservation_gb=0,
+            sf_bridges={"br0": "spare"},
             sf_api_workers=1,
             sf_user_id=64900,
             # The hosts report the load of the machine that runs the tests.
@@ -86,6 +89,8 @@ def site(wheel, host_packages):
         )
         (site.inventory / "host_vars").mkdir(exist_ok=True)
         (site.inventory / "host_vars/h2.json").write_text(json.dumps(H2))
+        for name in ("h1", "h2"):
+            site.hosts[name].run(ADD_PORT)
         roll_out(site)
         for name in ("vmlinuz", "initramfs"):
             shutil.copy(host_packages / name, site.hosts["c1"].path("/root"))
@@ -104,7 +109,8 @@ def host(site):
 def test_hosts_run_daemons_of_their_groups(site):
     for name, units in DAEMONS.items():
         listed = site.hosts[name].run("systemctl list-units --plain --no-legend --state=running 'sf-*.service'")
-        assert tuple(re.findall(r"^(\S+)\.service", listed, re.MULTILINE)) == units
+        watchers = WATCHERS if units == NODE else ()
+        assert re.findall(r"^(\S+)\.service", listed, re.MULTILINE) == sorted((*units, *watchers))
 
 
 def test_inventory_values_reach_fleet(site):
@@ -157,16 +163,61 @@ def test_guest_migrates_over_tls(site, host):
     fleet(site, "ctl verify-ledger")
 
 
-def test_guest_survives_restarts_of_fleet_and_libvirt(host):
+def test_filter_and_nat_return_after_nftables_and_after_a_manual_flush(site, host):
+    def rules():
+        return host.run("ebtables-save -t nat | sed /^#/d; iptables -t nat -S")
+
+    def is_reloading():
+        threads = f"/proc/{host.unit('libvirtd', 'MainPID')}/task/*/comm"
+        return "daemon-reload" in host.run(f"cat {threads} || true")
+
+    fleet(site, "network create red --on lan --subnet 203.0.113.0/24 --range 203.0.113.10-203.0.113.19")
+    create(site, "filtered", f"--network red --node {host.name} --wait")
+    host.run("apt-get install -qq --no-install-recommends nftables")
+    wait_until(lambda: "drop" in host.run("nft list table bridge fleet_gate", check=False), "the gate is ready")
+    before = rules()
+    assert "203.0.113.10" in before
+    assert "MASQUERADE" in before
+
+    for flush in ("systemctl restart nftables", "nft flush ruleset"):
+        host.run(flush)
+        wait_until(lambda: rules() == before, f"the rules return after `{flush}`")
+        wait_until(lambda: not is_reloading(), "libvirtd has replaced the filter too")
+
+    assert host.unit("sf-firewall", "NRestarts") == "0"
+    fleet(site, "instance delete filtered --wait")
+    fleet(site, "network delete red")
+
+
+@pytest.mark.soak
+def test_node_reports_a_missing_port_until_it_is_created_anew(site, host):
+    host.run("ip link delete spare")
+    wait_until(lambda: "br0 lacks its uplink spare" in fleet(site, f"node events {host.name}"), "the node reports it")
+
+    host.run(ADD_PORT)
+
+    wait_until(lambda: "spare" in host.run("ip link show master br0"), "the port returns to its bridge")
+    wait_until(lambda: "node network repaired" in fleet(site, f"node events {host.name}"), "the report ends")
+
+
+def test_guest_survives_restarts_of_fleet_and_libvirt_and_its_log_is_cut_meanwhile(site, host):
     before = qemu_pids(host)
+    log = host.path(f"{INSTANCES}/{show(site, 'instance', 'web')['uuid']}/console.log")
     host.run("systemctl stop sf.target")
     wait_until(lambda: {host.unit(unit, "ActiveState") for unit in NODE} == {"inactive"}, "the daemons stop")
-    host.run("systemctl start sf.target")
+    assert host.unit("sf-cut-logs.timer", "ActiveState") == "active"
+    host.run("systemctl stop sf-cut-logs.timer sf-cut-logs")  # the start below would join a run that is past this log
+    with log.open("ab") as console:
+        console.write(b"flood\n" * 2**21 + b"last line\n")
+    host.run("systemctl start sf-cut-logs")
+    assert log.stat().st_size < 2**20
+    host.run("systemctl start sf.target sf-cut-logs.timer")
     wait_until(lambda: {host.unit(unit, "ActiveState") for unit in NODE} == {"active"}, "the daemons start")
     host.run("systemctl restart libvirtd")
 
     assert_recovers(host)
     assert qemu_pids(host) == before
+    assert "flood\nlast line" in fleet(site, "instance console web")
 
 
 @pytest.mark.soak

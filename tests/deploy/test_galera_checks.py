@@ -97,3 +97,27 @@ def test_only_a_conversion_changes_the_mode():
 )
 def test_a_forced_start_takes_the_newest_member_of_one_history(positions, newest):
     assert FILTERS["sf_galera_newest"](positions) == newest
+
+
+def members(hosts):
+    return [f"{host}:3306" for host in hosts]
+
+
+@pytest.mark.parametrize(
+    ("floor", "recorded", "voters", "harmless", "rivals"),
+    [
+        ("2", "abc", "abc", "a", "bc"),
+        ("2", "abc", "abc", "ab", ""),
+        ("3", "abcde", "abcde", "ab", "cde"),
+        ("3", "abcde", "abcde", "abc", ""),
+        ("2", "abc", "a", "a", "bc"),  # the lost hosts have left the inventory
+        ("2", "abc", "", "a", "bc"),  # the setting is off only in the inventory
+        ("", "", "abc", "a", "bc"),  # the survivor has lost its records
+        ("", "abc", "", "a", ""),  # without the setting, no member votes
+        ("0", "abc", "", "a", ""),
+    ],
+)
+def test_a_forced_start_leaves_out_no_majority_of_voters(floor, recorded, voters, harmless, rivals):
+    records = [floor, "1e0a3c5e-aaaa-11f1-8000-000000000000", *members(recorded)]
+
+    assert FILTERS["sf_galera_rivals"](records, members(voters), harmless=list(harmless)) == list(rivals)

@@ -17,7 +17,7 @@ from fleet.model.config_value import Scope
 from fleet.model.fence_devices import parse_devices
 from tests.deploy.rendering import RENDER, inventory, render
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 pytestmark = pytest.mark.system
 

@@ -7,9 +7,9 @@ import pytest
 
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import Power
-from fleet.services.recovery.fence_agent import read_power
+from fleet.services.fencing.fence_agent import read_power
 from tests.provision import FENCE_AGENTS, required
-from tests.support.fence_agents import PASSWORD
+from tests.support.hosts.fence_agents import PASSWORD
 
 pytestmark = pytest.mark.system
 

@@ -19,7 +19,7 @@ from fleet.api.problems import CODES
 from fleet.ledger.checks import reconcile_history
 from tests.provision import PROMETHEUS, PROMTOOL, required
 from tests.servers import HOST, Server, wait_until
-from tests.support.tls_api import ServedWithTls
+from tests.support.api.tls_api import ServedWithTls
 from tools.reference.metrics import metric_names
 
 pytestmark = pytest.mark.system
@@ -65,7 +65,10 @@ def test_alert_uses_existing_metrics_and_gives_meaning_and_action(rule: Mapping[
 
     assert named <= metric_names()
     assert named or "up{" in rule["expr"]
-    assert rule["labels"]["severity"] in SEVERITIES
+    if rule["alert"] == "FleetCondition":  # a label of the rule would replace the condition's severity
+        assert "labels" not in rule
+    else:
+        assert rule["labels"]["severity"] in SEVERITIES
     assert rule["annotations"]["summary"].endswith(".")
     assert rule["annotations"]["runbook"] == f"docs/reference/alerts.md#{rule['alert'].lower()}"
 
@@ -146,6 +149,7 @@ def test_dashboard_shows_every_metric_except_listed_omissions() -> None:
         "scheduler_capacity_last_success_timestamp_seconds",
         *(name for name in metric_names() if name.endswith("_sum")),
         "fleet_decision_seconds_count",
+        *(name for name in metric_names() if name.startswith(("guest_", "fleet_guest_"))),  # off by default
     }
 
     assert named <= metric_names()

@@ -1,8 +1,11 @@
 """The networks that the playbooks write into a hypervisor's configuration."""
 
+import json
 import re
+from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.deploy.rendering import inventory, render
 from tests.deploy.roots import playbook
@@ -38,6 +41,8 @@ CHOOSE = """
   tasks:
     - ansible.builtin.debug: {msg: "{{ inventory_hostname }} gets {{ sf_node_networks }}"}
 """
+PREFLIGHT = Path(__file__).parents[2] / "deploy/ansible/roles/sf/tasks/preflight.yml"
+TWO_NAMES = "lan=bridge:br0,old=bridge:br0"
 NEW = {"ansible_connection": "local"}
 HAS_NAT = NEW | {"found": ["networks"]}
 HAS_USER = NEW | {"found": ["networks", "user-network"]}
@@ -75,3 +80,37 @@ def test_new_host_follows_a_fleet_on_the_user_network(tmp_path, hosts, limit, ne
 
     assert done.returncode == 0, done.output
     assert [network for _, network in sorted(re.findall(r"(host-\d) gets \w+=(\S+)", done.output))] == networks
+
+
+@pytest.mark.parametrize(
+    ("namespaces", "installed", "has_api", "is_refused"),
+    [
+        (["shop"], "lan=bridge:br0", True, True),
+        (["shop"], TWO_NAMES, True, False),
+        (["shop"], "", False, False),
+        ([], "lan=bridge:br0", True, False),
+    ],
+    ids=["new name", "name of an earlier run", "new fleet", "open network"],
+)
+def test_run_gives_a_restricted_bridge_no_second_name(tmp_path, namespaces, installed, has_api, is_refused):
+    network = {"name": "prod", "node_network": "lan", "namespaces": namespaces, "range": None}
+    if has_api:
+        (tmp_path / "fleet").write_text(f"#!/bin/sh\necho '{json.dumps({'items': [network]})}'\n")
+        (tmp_path / "fleet").chmod(0o755)
+    tasks = yaml.safe_load(PREFLIGHT.read_text())
+    [check] = [task for task in tasks if task.get("ansible.builtin.include_tasks") == "check_second_names.yml"]
+    check["ansible.builtin.include_tasks"] = str(PREFLIGHT.with_name("check_second_names.yml"))
+    play = {"hosts": "all", "gather_facts": False, "roles": ["sf_defaults"], "tasks": [check]}
+    (tmp_path / "check.yml").write_text(json.dumps([play]))
+    values = {
+        "sf_fleet": [str(tmp_path / "fleet")],
+        "sf_control_host": "host-0",
+        "sf_manage_services": True,
+        "sf_node_networks": TWO_NAMES,
+        "sf_found": {"stdout_lines": [f"NODE_NETWORKS='{installed}'"]},
+    }
+
+    done = playbook(tmp_path / "check.yml", inventory(tmp_path, [NEW]), "--extra-vars", json.dumps(values))
+
+    refusal = "old would be a second name for the bridge of lan, which network prod restricts"
+    assert (done.returncode != 0, refusal in done.output) == (is_refused, is_refused), done.output

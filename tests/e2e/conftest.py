@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.app import run
-from tests.e2e.served import As, Ended, Fleet, Names, Served, served_on
+from tests.support.api.served import As, Ended, Fleet, Names, Served, served_on
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from fleet.model.domain import DomainState
 from fleet.storage.pools import blocklist_of
 from tests.faults.cluster import DESTINATION, POOL, POOLS, SOURCE, Cluster
 from tests.faults.scenarios import AutoEvacuate, Outage
-from tests.support.ceph import Ceph
+from tests.support.storage.ceph import Ceph
 
 # No client has these. The source has two, so that a kill can come between its entries.
 ADDRESSES: Final = {SOURCE: ["192.0.2.21", "2001:db8::21"], DESTINATION: ["192.0.2.22"]}

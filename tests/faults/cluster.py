@@ -14,21 +14,21 @@ from uuid import uuid4
 import psutil
 
 from fleet.ledger.nodes import abilities, samples
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.node import Scheduling
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.benchmarks.guests import BOOT_SECTOR
-from tests.faults.api_load import Answer, Api
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
-from tests.support.fence_agents import StandInAgent
-from tests.support.fleet_setup import execute
-from tests.support.forked_daemons import ForkedDaemon
+from tests.support.hosts.fence_agents import StandInAgent
+from tests.support.ledger.fleet_setup import execute
+from tests.support.programs.forked_daemons import ForkedDaemon
+from tests.support.rigs.api_load import Answer, Api
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 SOURCE: Final = "n1"
 DESTINATION: Final = "n2"
@@ -36,7 +36,6 @@ NODES: Final = (SOURCE, DESTINATION)
 IMAGE: Final = "boot-sector"
 POOL: Final = "bulk"
 POOLS: Final = {POOL: {"total_gb": 100, "free_gb": 100, "foreign_gb": 0}}
-LEASE: Final = ("--lease-seconds", "2")
 PAUSE_SECONDS: Final = 0.05
 NODE_CPUS: Final = 3
 SETTINGS: Final = {
@@ -54,6 +53,7 @@ class Cluster:
     """
 
     reconciler_settings: Mapping[str, str] = {}
+    lease_seconds = 2
 
     def __init__(self, stack: ExitStack, points: Collection[str], packages: Path | None) -> None:
         # The path of a migration's socket has at most 107 bytes.
@@ -105,12 +105,21 @@ class Cluster:
         assert answers[-1].status < (500 if len(answers) > 1 and not key else 300), answers[-1]
         return answers[-1].body
 
-    def publish(self, *nodes: str) -> None:
+    def publish(self, *nodes: str, **metrics: Any) -> None:
         for node in nodes or NODES:
             pools = self.pools_of(node)
             self.rig.publish(
-                node, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage, storage_pools=pools
+                node,
+                cpu_threads=NODE_CPUS + 2,
+                cpu_schedulable=NODE_CPUS,
+                storage=self.storage,
+                storage_pools=pools,
+                **metrics,
             )
+
+    def node_settings(self) -> Mapping[str, object]:
+        """Return the settings that replace the usual ones of an embedded host."""
+        return {}
 
     def pools_of(self, node: str) -> dict[str, Any]:
         return POOLS
@@ -138,6 +147,7 @@ class Cluster:
 
     def start(self, name: str) -> None:
         """Start `api`, `reconciler` or a node."""
+        lease = ("--lease-seconds", str(self.lease_seconds))
         if name == "api":
             self.daemons[name] = self.rig.start(name, faults=self._faults)
         elif name == "reconciler":
@@ -146,7 +156,7 @@ class Cluster:
         elif self._packages is None:
             pool = marked_pool(self.folder / name / POOL)
             more = {"FLEET_NODE_NAME": name, "FLEET_NODE_STORAGE_POOLS": f"{POOL}={pool.path}"}
-            self.daemons[name] = self.rig.start("worker", *LEASE, faults=self._faults, more=more)
+            self.daemons[name] = self.rig.start("worker", *lease, faults=self._faults, more=more)
         else:
             state = self.folder / name
             (state / "guests").mkdir(parents=True, exist_ok=True)
@@ -167,10 +177,11 @@ class Cluster:
                 "NODE_STORAGE_POOLS": f"{POOL}={marked_pool(state / POOL).path}",
                 "FAULTS": self._faults,
                 "FAULT_DIR": self.rig.markers,
+                **self.node_settings(),
             }
             settings = self.rig.environment | {f"FLEET_{key}": str(value) for key, value in own.items()}
             del settings["FLEET_DATABASE_URL"]
-            worker = ["env", *map("=".join, settings.items()), command_path("sf-worker"), *LEASE]
+            worker = ["env", *map("=".join, settings.items()), command_path("sf-worker"), *lease]
             self.hosts[name] = LibvirtHost(self._packages, state, {self.folder / f"{name}-worker.log": worker})
 
     @contextmanager

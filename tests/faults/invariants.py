@@ -10,7 +10,7 @@ from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.domain import DomainState
 from fleet.model.lifecycle import InstanceState
 from tests.faults.cluster import NODES, Cluster
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
 
 UNFINISHED: Final = """
     SELECT kind, state, error FROM operations WHERE finished_at IS NULL

@@ -16,12 +16,14 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.statements import Sql
 from fleet.model.domain import DomainState
 from fleet.model.node import Scheduling
-from fleet.services.recovery import fencing
+from fleet.services.recovery import returned_instances
+from tests.faults.broken_host import LeaveNetwork, LeaveStorage
 from tests.faults.ceph_level import Block, LiftBlock
 from tests.faults.cluster import DESTINATION, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.faults.scenarios import (
     AutoEvacuate,
+    AutoReturn,
     CancelDrain,
     CancelFork,
     ChangeNetworks,
@@ -57,7 +59,7 @@ from tests.faults.scenarios import (
     Wait,
     Wake,
 )
-from tests.support import fleet_setup
+from tests.support.ledger import fleet_setup
 
 DRIVERS: Final = ("simulated", "libvirt")
 CEPH: Final = "ceph"  # in place of a driver: the cluster of `ceph_level.py`
@@ -215,14 +217,20 @@ STEPS: Final = (
     Step(Evacuate, "worker_after_settle_evacuate", DESTINATION),
     Step(AutoEvacuate, "reconciler_after_fencing_recorded", also="mariadb api"),
     Step(AutoEvacuate, "reconciler_after_power_off", also="mariadb redis"),
+    Step(AutoReturn, "reconciler_after_power_on"),
     Step(Block, "reconciler_after_fencing_recorded"),
     Step(Block, "reconciler_after_power_off", also="mariadb"),
     Step(Block, "reconciler_after_fence_commit"),
     Step(Block, "reconciler_after_blocklist_add", also="mariadb"),
     Step(Block, "reconciler_after_move_commit", also="redis"),
     Step(LiftBlock, "reconciler_after_blocklist_remove", also="mariadb"),
+    Step(LeaveStorage, "reconciler_after_fence_commit"),
+    Step(LeaveStorage, "worker_after_hypervisor_end_guests", also="redis"),
+    Step(LeaveStorage, "reconciler_after_end_question", also="mariadb"),
+    Step(LeaveStorage, "reconciler_after_move_commit"),
+    Step(LeaveNetwork, "reconciler_after_move_commit"),
     Step(Return, "worker_after_hypervisor_clean"),
-    Step(ReturnToLostGuest, "reconciler_before_restore_commit"),
+    Step(ReturnToLostGuest, "reconciler_before_resume_commit"),
     Step(Rebalance, "api_after_task_commit"),
     Step(Rebalance, "reconciler_before_move_commit"),
     Step(Rebalance, "reconciler_after_move_commit"),
@@ -341,7 +349,7 @@ def _killed(cluster: Cluster, case: Case) -> Iterator[None]:
                 yield
         case "early_return":
             cluster.revive(SOURCE)
-            fencing.restore_returned(rig.context)  # the held step must not outrun the reconciler
+            returned_instances.resume_returned(rig.context)  # the held step must not outrun the reconciler
             cluster.wait(lambda: bool(rig.driver(SOURCE).domains()), "the node answers")
             assert [domain.state for domain in rig.driver(SOURCE).domains()] == [DomainState.SHUT_OFF]
             yield

@@ -11,8 +11,11 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
 from fleet.ledger.networks.interface_changes import HELD
-from fleet.ledger.nodes import fencings
-from fleet.ledger.records import cluster_config, disk_snapshots, images, operations, tasks
+from fleet.ledger.nodes import fencings, returns
+from fleet.ledger.records import images, operations
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.task_state import tasks
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of
@@ -22,9 +25,9 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
-from tests.support.attempts import worker_of
-from tests.support.fleet_setup import charged_to, execute
-from tests.support.update_setup import history
+from tests.support.ledger.fleet_setup import charged_to, execute
+from tests.support.rigs.attempts import worker_of
+from tests.support.services.update_setup import history
 
 SMALL: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "image": IMAGE}
 HOUR: Final = 3600
@@ -509,6 +512,28 @@ class AutoEvacuate(Outage):
         if self.victim == "reconciler":  # the next leader does not trust the result of the last one
             assert [fencing.state for fencing in earlier] == ["interrupted"]
             assert len(self.cluster.fence_agent.calls) == (4 if self.point == "reconciler_after_power_off" else 2)
+
+
+class AutoReturn(AutoEvacuate):
+    """The reconciler also switches the source on again."""
+
+    def begin(self) -> None:
+        cluster_config.store(self.rig.db, "AUTO_RETURN", "true")
+        super().begin()
+
+    def resume(self) -> None:
+        def is_awaited() -> bool:
+            self.cluster.sweep()
+            return [node.state for node in returns.under_way(self.rig.db)] == ["awaited"]
+
+        self.cluster.wait(is_awaited, "the source is switched on")
+        cluster_config.reset(self.rig.db, "AUTO_RETURN")
+        super().resume()
+
+    def check(self, *, done: bool) -> None:
+        Outage.check(self, done=done)
+        switched = [call for call in self.cluster.fence_agent.calls if not call.startswith("status")]
+        assert switched == [f"off {SOURCE}", f"on {SOURCE}"]
 
 
 class Return(Outage):

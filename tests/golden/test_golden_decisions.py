@@ -10,7 +10,7 @@ from fleet.model.request import Reason, parse_stored_request
 from fleet.placement.formats.record import decode, decode_decision
 from fleet.placement.pipeline import decide
 from tests.golden.rewrite import CASES, answer
-from tests.support.stage_order import PROMISED
+from tests.support.placement.stage_order import PROMISED
 
 
 @pytest.mark.parametrize("path", sorted(CASES.glob("*.json")), ids=lambda path: path.stem)

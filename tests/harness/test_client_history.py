@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.client_history import Call, violations
+from tests.support.races.client_history import Call, violations
 
 CREATE = Call(method="POST", mark="a", uuid="1", status=201, prize="slot")
 UPDATE = Call(method="PATCH", mark="b", uuid="1", status=200)

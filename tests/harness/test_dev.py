@@ -9,6 +9,8 @@ from types import ModuleType
 
 import pytest
 
+from tests.tidy.linters import SKIPPED
+
 ROOT = Path(__file__).resolve().parents[2]
 COMMANDS = ("demo", "run", "test", "check", "soak", "bench", "install")
 
@@ -98,3 +100,15 @@ def test_check_that_fails_without_output_fails_the_command(
 
     assert dev.check() == 1
     assert capsys.readouterr().out.endswith("1 of 2 checks failed: bad\n")
+
+
+def test_skipped_check_shows_its_reason_and_does_not_fail_the_command(
+    dev: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(dev, "CHECKS", [("absent", ["/bin/sh", "-c", f"echo install it; exit {SKIPPED}"])])
+
+    assert dev.check() == 0
+    shown = capsys.readouterr().out
+    assert shown.startswith("SKIP  absent")
+    assert shown.endswith("--- absent ---\ninstall it\n")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.provision import Missing
-from tests.support import outside_tools
+from tests.support.programs import outside_tools
 
 pytestmark = pytest.mark.system
 

@@ -4,8 +4,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import current, migrate
 from fleet.ledger.db.schema import metadata
 from tests.servers import fresh_database
-from tests.support.fleet_setup import rows
-from tests.support.quick_schema import definitions_of, migrate_quickly
+from tests.support.databases.quick_schema import definitions_of, migrate_quickly
+from tests.support.ledger.fleet_setup import rows
 
 
 def outcome(url, prepare):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.terminal import Terminal
+from tests.support.programs.terminal import Terminal
 from tests.user_shell import download_environment
 
 REPOSITORY = Path(__file__).parents[2]

@@ -17,11 +17,11 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import WorkerSilent
 from fleet.model.image import Image, ImageFile, ImageFormat
-from tests.faults.rig import Rig
-from tests.faults.sites import Outage
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
-from tests.support.ceph import Ceph
+from tests.support.rigs.rig import Rig
+from tests.support.rigs.sites import Outage
+from tests.support.storage.ceph import Ceph
 
 NAMES = ("n1", "n2")
 

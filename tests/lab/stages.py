@@ -29,7 +29,7 @@ from tests.lab import images
 from tests.lab.lab import NAMES, Lab
 from tests.lab.machines import CARD_ADDRESS, NVME_ADDRESS, PAIR_ADDRESSES, Machine
 from tests.provision import DNSMASQ, UNPACKED, required
-from tests.support.ceph import Ceph
+from tests.support.storage.ceph import Ceph
 
 STAGES = ("local", "nfs", "ceph")
 INPUTS = (
@@ -51,6 +51,7 @@ LEASE_SECONDS = 240
 INVENTORY = {
     "sf_api_workers": 1,
     "sf_ksm": True,
+    "sf_manage_time": False,  # the lab reaches no time server
     "sf_user_id": 64900,
     "sf_bridges": {"lan": "eth1"},
     "sf_vlans": {"trunk": {"port": "eth2", "ids": [20, 21]}},

@@ -5,7 +5,7 @@ import pytest
 from tests.lab.guests import Guest, created, deleted_afterwards
 from tests.lab.lab import wait_for
 from tests.lab.stages import BULK_FOLDER, FAST_MOUNT
-from tests.support.numbered_blocks import NumberedBlocks
+from tests.support.guests.numbered_blocks import NumberedBlocks
 
 STAGE = "nfs"
 DISKS = ("shared", "local")

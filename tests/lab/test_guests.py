@@ -4,7 +4,7 @@ import pytest
 
 from tests.lab.guests import Guest, created, deleted_afterwards
 from tests.lab.lab import wait_for
-from tests.support.terminal import ESCAPE, Terminal
+from tests.support.programs.terminal import ESCAPE, Terminal
 
 # What libvirt and QEMU keep outside of a guest's folder.
 TRACES = "ls /var/lib/sf/blobs/snapshot-sockets /etc/apparmor.d/libvirt /var/log/libvirt/qemu"

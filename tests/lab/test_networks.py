@@ -183,11 +183,14 @@ def test_disk_limits_hold(web):
 def test_filter_returns_whenever_nftables_flushes_it(web, neighbour, thief):
     host = host_of(thief)
     host.run("command -v nft || apt-get install -qq --no-install-recommends nftables")
-    host.run("nft flush ruleset")
+    host.run("systemctl stop sf-firewall; nft flush ruleset")
     assert forged_packets_through(thief, neighbour, web) == PINGS
+    host.run("systemctl start sf-firewall")
+    wait_for_filter(thief)
 
-    for action in ("start", "reload", "restart", "stop"):
-        host.run(f"systemctl {action} nftables")
+    actions = [f"systemctl {action} nftables" for action in ("start", "reload", "restart", "stop")]
+    for action in ("nft flush ruleset", *actions):
+        host.run(action)
         wait_for_filter(thief)
 
         assert forged_packets_through(thief, neighbour, web) == 0, action

@@ -16,7 +16,7 @@ from tests.hypervisor.image_files import qcow2
 from tests.manual import pages, workstation
 from tests.provision import OPENTOFU, required
 from tests.servers import wait_until
-from tests.support import outside_tools
+from tests.support.programs import outside_tools
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 

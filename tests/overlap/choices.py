@@ -197,6 +197,8 @@ def transfers(world: World) -> list[str]:
 
 def duties(world: World) -> list[str]:
     found = ["missing", "stranded", "stalled", "counters", "store"]
+    if world.was_restored:
+        found += ["survey"] * BUSY
     for row in world.instances():
         if row["state"] == "lost":
             found += ["returned"] * BUSY
@@ -223,7 +225,7 @@ def before_backup(world: World) -> Sequence[str]:
     return () if world.backup else ("",)
 
 
-def after_restore(world: World) -> Sequence[str]:
+def after_backup(world: World) -> Sequence[str]:
     return ("",) if world.was_restored else ()
 
 
@@ -292,7 +294,9 @@ def nodes_to_evacuate(world: World) -> list[str]:
         UNION SELECT node_id FROM operations WHERE finished_at IS NULL AND kind NOT IN ('clean', 'delete')"""
     )
     names = {world.node_with(row["node_id"]).name for row in involved}
-    return [name for name in dead_nodes(world) if name in names - under_way]
+    given_up = {world.node_with(row["node_id"]).name for row in world.instances() if row["state"] == "lost"}
+    removed = [name for name in removed_nodes(world) if name in given_up and not world.nodes[name].host.is_on]
+    return [name for name in dead_nodes(world) if name in names - under_way] + removed
 
 
 def evacuation_options(world: World) -> Sequence[str]:

@@ -3,13 +3,13 @@
 from contextlib import suppress
 from unittest.mock import patch
 
-from fleet.ledger.records import cluster_config
-from fleet.ledger.records.leases import LeaseLost
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.control_plane.leases import LeaseLost
 from fleet.model.domain import DomainState
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import Power
-from fleet.services.recovery import fence_agent, fence_levels
-from fleet.services.tasks.fence import Fencer
+from fleet.services.fencing import fence_agent, fence_levels
+from fleet.services.fencing.fence import Fencer
 from tests.overlap.violation import Violation
 
 DUE_SECONDS = 421  # without a sample

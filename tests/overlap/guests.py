@@ -8,6 +8,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.hardware import NO_HARDWARE, Assignment
+from fleet.model.rescue import Rescue
 
 
 class Shape(NamedTuple):
@@ -36,6 +37,7 @@ class Guest:
     holds_disks: bool = False  # it does not react to that yet
     mirror_key: str | None = None  # of the attempt that moves one of its disks
     has_free_port: bool = True
+    rescue: Rescue | None = None  # the latest
     is_in_rescue: bool = False
     networks_revision: int = 0
     is_busy: bool = False  # it changes its memory faster than a migration copies it
@@ -89,4 +91,5 @@ class Guest:
             protected=self.spec.protected,
             disk_ids=self.spec.disk_ids,
             hardware=self.spec.hardware,
+            rescue=self.rescue if self.is_in_rescue else None,
         )

@@ -19,6 +19,7 @@ from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
 from fleet.model.interfaces import interfaces_of
 from fleet.model.progress import never
+from fleet.model.rescue import Rescue
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from tests.overlap import hardware
@@ -160,6 +161,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.ADDRESSES,
                 Feature.INTERFACES,
                 Feature.MIGRATION_LIMITS,
+                Feature.END_GUESTS,
             ),
             updates=True,
         )
@@ -257,6 +259,7 @@ class Host(HostCopies, HostMigrations):
             raise refused("the guest is running or asleep")
         self.start(spec.uuid)
         guest.is_in_rescue = True
+        guest.rescue = Rescue(image=spec.boot.name, disk_gb=spec.disk_gb)
         self.root_pool(spec.uuid).folder(spec.uuid).has_rescue_disk = True
         self.poll("rescuing")
         raise_if_cancelled(cancelled)

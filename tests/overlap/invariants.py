@@ -1,7 +1,5 @@
 """What must be true after every step."""
 
-from collections.abc import Collection
-
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
@@ -22,8 +20,6 @@ REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' IN ('rebuild', 'restore')
         AND params ->> '$.disks[0].fate' IS NOT 'kept'
     GROUP BY instance_uuid"""
-# Such a guest has two sets of disks. Only the ledger knows which set counts, and no lock keeps both from running.
-EVACUATED_ANEW = "SELECT instance_uuid FROM operations WHERE kind = 'evacuate' AND params ->> 'method' <> 'restart'"
 UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
     SELECT 1 FROM operations WHERE instance_uuid = i.uuid
         AND (kind = 'restore' OR params ->> 'method' IN ('rebuild', 'restore'))
@@ -50,7 +46,6 @@ class Invariants:
         self.written = WrittenData(world)
         self._snapshots: dict[str, Row] = {}
         self._may_exceed = False  # in the current step
-        self._evacuated: set[str] = set()  # with new disks, even if the ledger has lost that
         self._unguarded: set[str] = set()
         self._returning: set[str] = set()  # the nodes that admitted nothing at the previous check
         self._world = world
@@ -78,12 +73,10 @@ class Invariants:
 
     def check(self) -> None:
         self.written.check()
-        if self._world.db.has_changed:
-            self._evacuated |= {row["instance_uuid"] for row in self._world.db.rows(EVACUATED_ANEW)}
         self._world.losses.follow_operations()
         if self._world.was_restored:
             self._check_restored_ledger()
-            self._check_single_guests(excused=self._evacuated)
+            self._check_single_guests()
         else:
             self._check_against_ledger()
 
@@ -216,12 +209,10 @@ class Invariants:
         charges = self._world.db.rows("SELECT node_id FROM charges WHERE instance_uuid = ?", uuid)
         return {charge["node_id"] for charge in charges}.isdisjoint(node.node_id for node in holders)
 
-    def _check_single_guests(self, excused: Collection[str] = ()) -> None:
+    def _check_single_guests(self) -> None:
         runs_on: dict[str, str] = {}
         for node in self._world.nodes.values():
             for uuid, guest in node.host.guests.items():
-                if uuid in excused:
-                    continue
                 if guest.state is DomainState.RUNNING and runs_on.setdefault(uuid, node.name) != node.name:
                     raise Violation("a guest runs twice", f"{guest.spec.name} on {runs_on[uuid]} and {node.name}")
 

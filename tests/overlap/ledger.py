@@ -13,7 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.quotas import quota_limits
-from fleet.ledger.records import cluster_config, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
 
 TENANTS = ("one", "two")
 SETTINGS = {"CPU_OVERCOMMIT_RATIO": "1", "RAM_OVERCOMMIT_RATIO": "1", "REBALANCE_REST_SECONDS": "0"}
@@ -30,11 +31,6 @@ class Clock:
 
     def sleep(self, seconds: float) -> None:
         self.now_ms += round(seconds * 1000)
-
-    def strftime(self, form: str, _now: str) -> str:
-        """Stands in for SQLite's function, in the two forms of which the ledger's `{now}` consists."""
-        seconds, milliseconds = divmod(self.now_ms, 1000)
-        return str(seconds) if form == "%s" else f"{seconds % 60:02}.{milliseconds:03}"
 
 
 class Row(sqlite3.Row):
@@ -110,8 +106,10 @@ class Sqlite(sqlite3.Connection):
             self.execute(f"DELETE FROM {table}")
             self.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(columns))})", dump[table])
 
-    def _strftime(self, form: str, now: str) -> str:
-        return self.user.clock.strftime(form, now)
+    def _strftime(self, form: str, _now: str) -> str:
+        """Stands in for SQLite's function, in the two forms of which the ledger's `{now}` consists."""
+        seconds, milliseconds = divmod(self.user.now_ms(), 1000)
+        return str(seconds) if form == "%s" else f"{seconds % 60:02}.{milliseconds:03}"
 
     def _note_change(self) -> None:
         self.user.has_changed = True
@@ -133,6 +131,9 @@ class MemoryDatabase(Database):
         self._answers_as_of = 0
         self._connection = DirectConnection(self.sqlite)
         super().__init__("sqlite://", sleep=clock.sleep, monotonic=clock)
+
+    def now_ms(self) -> int:
+        return self.clock.now_ms
 
     def rows(self, statement: str, *values: object) -> list[sqlite3.Row]:
         """Read for the simulation itself, which is many times quicker than the ledger's views."""

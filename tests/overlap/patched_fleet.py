@@ -10,8 +10,8 @@ from fleet.model.domain import DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.power import change_power
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.power.power import change_power
 from fleet.services.tasks import maintenance, maintenance_wave
 from tests.overlap.ledger import TENANTS
 from tests.overlap.steps import nodes, reconciler

@@ -5,7 +5,8 @@ from contextlib import suppress
 
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.networks.interface_changes import HELD
-from fleet.ledger.records import decisions, instances
+from fleet.ledger.records import instances
+from fleet.ledger.records.history import decisions
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
@@ -20,7 +21,8 @@ from fleet.placement.formats.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay
-from fleet.services.operations.held_operation import has_own_disk, record_of
+from fleet.services.operations.engine.definition import record_of
+from fleet.services.operations.engine.guest_facts import has_own_disk
 from tests.overlap import choices, leftovers
 from tests.overlap.hosts import LOCKED
 from tests.overlap.steps.backups import delete_domain, rebuild_ledger
@@ -126,7 +128,7 @@ def settle(world: World) -> None:
                 run(world, name, "watcher")
                 run(world, name, "comparison")
         world.reconciler.sweep()
-        for duty in ("missing", "returned", "stranded", "stalled", "waiting"):
+        for duty in ("survey", "missing", "returned", "stranded", "stalled", "waiting"):
             reconcile(world, duty)
         if world.running_tasks():
             lead(world)

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.services.operations import delete
+from fleet.services.operations.deletion import delete
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import ONE_GUEST, do, guest, instance, latest, recover
 

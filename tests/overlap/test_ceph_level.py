@@ -5,18 +5,19 @@ import pytest
 from fleet.agent.block_watch import BlockWatch
 from fleet.agent.questions import answer_question
 from fleet.agent.unblocking import Unblocker
-from fleet.ledger.records import cluster_config, instances
+from fleet.ledger.records import instances
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.domain import DomainState
 from fleet.model.fence_devices import CEPH, FenceDevice
+from fleet.services.fencing.fence import Fencer
 from fleet.services.recovery import blocker
-from fleet.services.tasks.fence import Fencer
 from tests.overlap import choices
 from tests.overlap.daemons import Node
 from tests.overlap.fencer import DUE_SECONDS
 from tests.overlap.pools import BULK
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle_and_check
-from tests.support.block_setup import StandInBlocklist
+from tests.support.rigs.block_setup import StandInBlocklist
 
 
 @pytest.fixture

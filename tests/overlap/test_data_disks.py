@@ -128,7 +128,7 @@ def test_change_of_a_guest_that_does_not_run(world, kind, state):
     assert instances.get(world.db, world.uuids["a"]).shown_state == state
 
     if (kind, state) == ("remove_disk", "paused"):
-        with pytest.raises(Conflict, match="cannot release"):
+        with pytest.raises(Conflict, match="paused, so it cannot lose a disk"):
             do(world, "remove_disk a data")
         return
     do(world, f"{kind} {CHANGES[kind][0]}")

@@ -1,12 +1,14 @@
 """The move of a disk, while other work meets it at each step. The invariants refuse a guest on a stale copy."""
 
+from dataclasses import replace
+
 import pytest
 
 from fleet.model.errors import Conflict
+from fleet.services.fencing import fence_findings
 from fleet.services.inventory import nodes
-from fleet.services.operations.disk_move_requests import assume_current
+from fleet.services.operations.disks.disk_move_requests import assume_current
 from fleet.services.recovery import sole_writer
-from fleet.services.tasks import fence_findings
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -85,7 +87,7 @@ def test_evacuation_takes_the_current_copy(world, call, expected):
 def test_evacuation_under_a_ledger_from_before_the_move_does_not_boot_the_source(world):
     do(world, "back_up")
     pause(world, "hypervisor.pivoted")
-    do(world, f"kill_worker n1; restore_ledger; {FENCE}; wait 100; run n2 a.evacuate")
+    do(world, f"kill_worker n1; restore_ledger; reconcile survey; {FENCE}; wait 100; run n2 a.evacuate")
 
     assert latest(world, "a.evacuate")["state"] == "failed"
     assert not world.nodes["n2"].host.guests
@@ -150,6 +152,47 @@ def test_node_that_returns_has_the_last_word(world):
     assert outcome(world) == ("n1", "default", ["bulk"])
 
 
+def die_after_pivot(world):
+    """The definition names the target, but the source is still in its place."""
+    pause(world, "hypervisor.pivoting")
+    host = world.nodes["n1"].host
+    uuid = instance(world).uuid
+    source = guest(world, "n1").disk_named("root")
+    target = replace(source, pool="bulk")
+    host.put_file(uuid, target, host.file(uuid, source))
+    guest(world, "n1").define(target)
+    do(world, FENCE)
+
+
+@pytest.mark.parametrize(
+    "interruption",
+    [
+        "",
+        "run n1 a.start hypervisor.create; kill_worker n1; start_worker n1",
+        "power a force-stop",
+    ],
+)
+def test_node_returns_to_the_source_that_an_unreported_evacuation_has_booted(world, interruption):
+    die_after_pivot(world)
+    do(world, "wait 100; run n2 a.evacuate evacuate.done")
+    assert guest(world, "n2").is_active
+    do(world, FENCE.replace("n1", "n2"))
+
+    do(world, f"power_on n1; lead; reconcile returned; {interruption}")
+
+    assert outcome(world) == ("n1", "default", ["bulk"])
+
+
+def test_removed_node_returns_to_the_source_that_an_unreported_evacuation_has_booted(world):
+    die_after_pivot(world)
+    do(world, "wait 100; run n2 a.evacuate evacuate.done")
+    do(world, FENCE.replace("n1", "n2"))
+
+    do(world, "remove_lost n1; power_on n1; register n1")
+
+    assert outcome(world) == ("n1", "default", ["bulk"])
+
+
 def test_removed_node_returns_with_a_switch_that_no_other_node_could_see():
     with simulated_world() as world:
         do(world, "node n1 4; pool n1; create a; run n1 a.create; node n2 4; pool n2")
@@ -183,7 +226,7 @@ def test_admin_cannot_overrule_a_current_copy_that_survives(world):
 
 def test_admin_ends_the_doubt_of_a_restored_ledger(world):
     pause(world, "hypervisor.pivoted")
-    do(world, f"back_up; kill_worker n1; restore_ledger; {FENCE}")
+    do(world, f"back_up; kill_worker n1; restore_ledger; reconcile survey; {FENCE}")
     assert instance(world).disk_move.is_in_doubt  # the pools may show a later move
     do(world, "assume_current a root; evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
 

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.records import instances
 from tests.overlap.runs import play, simulated_world, take
+from tests.overlap.scripted import do, latest, recover
 from tests.overlap.settling import settle_and_check
 
 COPYING = """
@@ -420,3 +421,13 @@ def test_a_guest_whose_arrival_is_reported_after_the_dry_run_is_not_rebuilt():
     """)
 
     assert settled == {"a": "running on n2"}
+
+
+def test_clean_up_waits_for_the_destination_that_still_prepares_a_fenced_migration():
+    with simulated_world() as world:
+        do(world, "node n1; create a; run n1 a.create; node n2; migrate a; run n2 a.migrate hypervisor.receive")
+        do(world, "power_off n1; evacuate n1; lead; wait 20; lead; run n2 a.clean; run n2 a.migrate")
+        recover(world)
+
+        assert latest(world, "a.clean")["state"] == "done"
+        assert not world.nodes["n2"].host.folders

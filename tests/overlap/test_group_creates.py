@@ -2,7 +2,7 @@
 
 from tests.overlap.runs import explore, shrink
 from tests.overlap.themes import GROUPS
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 
 def test_groups_break_no_invariant():

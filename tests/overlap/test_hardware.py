@@ -10,14 +10,14 @@ from fleet.ledger.records import instances
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.hardware import Assignment, DeviceGroup, PciDevice, locked_mb_of
 from fleet.model.request import InstanceRequest, Reason
+from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.explaining.explain import explain_again
+from fleet.services.fencing.fence_findings import plan_evacuation
 from fleet.services.inventory import nodes
-from fleet.services.operations.forecast import Forecast
-from fleet.services.operations.migrate import migrate_instance
-from fleet.services.operations.resize import resize_instance
-from fleet.services.recovery import domain_audit
+from fleet.services.operations.changes.resize_requests import resize_instance
+from fleet.services.operations.moves.forecast import Forecast
+from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.tasks import drain, evacuate, make_room
-from fleet.services.tasks.fence_findings import plan_evacuation
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle
 from tests.overlap.steps.base import ADMIN, Impossible
@@ -291,7 +291,7 @@ def test_a_rebuild_and_a_returning_node_charge_what_the_domains_have(world):
         do(rebuilt, "node n1 4 nfs; equip n1")
         rebuilt.uuids = world.uuids
         rebuilt.nodes["n1"].host.guests = world.nodes["n1"].host.guests
-        list(domain_audit.rebuild(rebuilt.ctx, domain_audit.audit(rebuilt.ctx), "admin", dry_run=False))
+        list(ledger_rebuild.rebuild(rebuilt.ctx, domain_audit.audit(rebuilt.ctx), "admin", dry_run=False))
         assert holdings(rebuilt) == holdings(world)
 
 

@@ -14,7 +14,7 @@ from tests.overlap.ledger import TENANTS
 from tests.overlap.patched_fleet import PatchedFleet
 from tests.overlap.steps import nodes
 from tests.overlap.steps.base import Impossible
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 SEEDS = range(sized(4, soak=500))
 TROUBLED_ROUNDS = 20

@@ -9,7 +9,7 @@ import pytest
 from tests.overlap.runs import explore, shrink
 from tests.overlap.steps.catalogue import STEPS
 from tests.overlap.themes import theme_of
-from tests.support.sizes import SOAK, sized
+from tests.support.scale.sizes import SOAK, sized
 
 # Together they draw each kind of step. After a change of the steps, the summary names the kinds that they miss.
 SEEDS = (11, 12, 14, 27, 33, 43, 47, 63, 83, 93, 135, 143, 158, 168, 179, 266, 275, 281, 300)

@@ -5,7 +5,7 @@ import pytest
 from fleet.model.errors import InstanceProtected
 from fleet.model.request import Reason
 from fleet.services.explaining.explain import explain_again
-from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.changes.resize_requests import resize_instance
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle
 

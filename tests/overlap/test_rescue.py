@@ -1,10 +1,14 @@
 """A rescue, while other work meets it at each step. The settling checks the charge and the temporary disk."""
 
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
-from fleet.services.operations import end_rescue
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import charges
+from fleet.ledger.plan import Plan, ReleaseCharges
+from fleet.services.operations.power import end_rescue
 from tests.overlap.patched_fleet import PatchedFleet
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -42,6 +46,30 @@ def test_rescue_ends_and_frees_its_disk(world, stage, ending):
 
     assert settle_and_check(world).get("a") == ENDINGS[ending]
     assert instance(world).rescue is None or ending == "delete a"
+
+
+@pytest.mark.parametrize("loss", ["restore", "rebuild"])
+def test_a_ledger_that_has_lost_the_rescue_learns_it_from_the_domain(world, loss):
+    do(world, "cancel a.rescue")
+    settle(world)
+    do(world, "back_up; rescue a")
+    settle(world)
+    assert guest(world).is_in_rescue
+    begun = instance(world).rescue
+    (charged,) = charges.of_instance(world.db, world.uuids["a"])
+    do(world, "restore_ledger")
+    if loss == "rebuild":
+        apply(world.db, [Plan(charge=ReleaseCharges(world.uuids["a"], {}))])
+        for table in ("instance_addresses", "operations", "instances"):
+            world.db.unit(lambda conn, table=table: conn.exec_driver_sql(f"DELETE FROM {table}"))
+        do(world, "rebuild_ledger")
+
+    do(world, "run n1 watcher")
+
+    assert (instance(world).state, instance(world).rescue) == ("running", replace(begun, operation_id=""))
+    assert [charge.holdings for charge in charges.of_instance(world.db, world.uuids["a"])] == [charged.holdings]
+    do(world, "power_off n1")
+    assert settle_and_check(world) == {"a": "stopped on n1"}
 
 
 @pytest.mark.parametrize("event", ["shut_down a", "halt a crash", "power_off n1"])

@@ -3,13 +3,14 @@
 import pytest
 
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.records import cluster_config, instances
+from fleet.ledger.records import instances
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.request import InstanceRequest
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.new_instance import with_image
+from fleet.services.fencing.recovery_forecast import Forecaster
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.creation.new_instance import with_image
 from fleet.services.tasks import loss_report
-from fleet.services.tasks.recovery_forecast import Forecaster
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle, settle_and_check
 

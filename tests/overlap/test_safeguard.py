@@ -6,10 +6,10 @@ import pytest
 
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import InstanceProtected, InvalidRequest
+from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.audit.safeguard import REFUSED
 from fleet.services.base.calls import NodeScope
-from fleet.services.operations import guests
-from fleet.services.recovery import domain_audit
-from fleet.services.recovery.safeguard import REFUSED
+from fleet.services.operations.node import guests
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle_and_check
@@ -142,7 +142,7 @@ def test_a_guest_with_local_disks_waits_for_the_rebuild(world):
     assert "node n2 reports it" in instance(world).error
     assert_refused(world, DELETE, "rebuild-ledger")
     assert instance(world).node == "n1"
-    list(domain_audit.rebuild(world.ctx, domain_audit.audit(world.ctx, "n2"), "admin", dry_run=False))
+    list(ledger_rebuild.rebuild(world.ctx, domain_audit.audit(world.ctx, "n2"), "admin", dry_run=False))
     assert (instance(world).node, instance(world).protected) == ("n2", True)
 
 
@@ -299,8 +299,8 @@ def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
 
 def test_a_late_create_asks_no_node_of_a_large_fleet(world, monkeypatch):
     asked = []
-    monkeypatch.setattr("fleet.services.recovery.safeguard.UNSUSPECTED_NODES_MAX", 1)
-    monkeypatch.setattr("fleet.services.operations.domain_search.ask_domain", lambda *args: asked.append(args[2]))
+    monkeypatch.setattr("fleet.services.audit.safeguard.UNSUSPECTED_NODES_MAX", 1)
+    monkeypatch.setattr("fleet.services.operations.node.domain_search.ask_domain", lambda *args: asked.append(args[2]))
     do(world, "node n1; create a; create b; node n2; wait 31; run n1 a.create")
     assert asked == ["n2"]
     do(world, "node n3; run n1 b.create")

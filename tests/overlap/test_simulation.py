@@ -11,7 +11,7 @@ import pytest
 from tests.overlap.runs import explore, play, replay, shrink
 from tests.overlap.themes import theme_of
 from tests.overlap.undone_fixes import removing_a_node_strands_its_work
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 SEEDS = sized((14,), soak=range(10))
 

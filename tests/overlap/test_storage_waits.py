@@ -81,7 +81,7 @@ def test_forced_stop_behind_an_operation_that_waits_for_a_stalled_fork(world, be
 
 
 def test_forced_stop_does_not_depend_on_the_wording_of_a_wait(world, monkeypatch):
-    monkeypatch.setattr("fleet.services.operations.disk_waits._WORDING", {"storage": "other words"})
+    monkeypatch.setattr("fleet.services.operations.engine.disk_waits.WAIT_WORDING", {"storage": "other words"})
     do(world, "fork a b; lose_storage n1; run n1 b.fork; resize a disk_gb=5; power a force-stop")
     work(world)
 

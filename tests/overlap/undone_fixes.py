@@ -5,12 +5,15 @@ from types import SimpleNamespace
 
 from fleet.agent import safeguard
 from fleet.ledger.nodes import returning
-from fleet.ledger.records import disk_snapshots, migration, operations
+from fleet.ledger.records import operations
+from fleet.ledger.records.queue import migration
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.lifecycle import OperationKind
 from fleet.services.disk_snapshots import catalogue, history
-from fleet.services.operations import awaited_copies, fork, storage_waits
-from fleet.services.recovery import fencing, lost_node, removed_node
+from fleet.services.operations.creation import fork
+from fleet.services.operations.engine import awaited_copies, storage_waits
+from fleet.services.recovery import lost_instances, lost_node, removed_node
 from tests.overlap.hosts import Host
 
 
@@ -21,7 +24,7 @@ def recovery_takes_the_first_move_for_the_holder(monkeypatch):
         moves = (operation.uuid for operation in operations.unfinished(db, uuid) if operation.kind in kinds)
         return found and replace(found, holder=next(moves, None))
 
-    for module in (fencing, lost_node):
+    for module in (lost_instances, lost_node):
         monkeypatch.setattr(module, "migration", SimpleNamespace(**{**vars(migration), "reservation": reservation}))
 
 

@@ -24,7 +24,7 @@ from fleet.services.base.guest_cache import GuestCache
 from fleet.services.base.namespace_limits import NamespaceLimits
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
-from fleet.services.operations.wait_queue import WaitQueue
+from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.overlap.announced_losses import AnnouncedLosses
 from tests.overlap.daemons import Node

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from fleet.model.request import Placement, PlacementRequest, Reason, parse_placement_request
 from fleet.model.rules import RULES_MAX
 from tests.documents import a_document, a_node
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 LAWS = settings(max_examples=sized(20, soak=80))
 

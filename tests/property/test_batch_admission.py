@@ -10,15 +10,16 @@ from hypothesis import strategies as st
 
 from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespaces
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
-from fleet.services.operations.new_instance import prepare
+from fleet.services.operations.creation.new_instance import prepare
 from fleet.services.scheduling.decided import decide
-from tests.support import fleet_setup, placement_setup
-from tests.support.quick_schema import migrate_quickly
-from tests.support.sizes import sized
+from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger import fleet_setup
+from tests.support.scale.sizes import sized
+from tests.support.services import placement_setup
 
 NODES = {
     "a": {"rack": "r1", "zone": "z1"},

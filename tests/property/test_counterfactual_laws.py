@@ -18,7 +18,7 @@ from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 from tests.property.remedies import apply, body_of, read
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 pytestmark = pytest.mark.system
 

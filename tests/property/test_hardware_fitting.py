@@ -14,7 +14,7 @@ from fleet.model.stock import Stock
 from fleet.model.supply import Supply
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 
 def subsets(items):

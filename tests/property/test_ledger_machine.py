@@ -31,14 +31,14 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import leases
+from fleet.ledger.records.control_plane import leases
 from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
 from fleet.model.resources import Amounts
 from tests.property.clock import Clock
-from tests.support import fleet_setup
-from tests.support.fleet_setup import PLAIN, ask
-from tests.support.quick_schema import migrate_quickly
-from tests.support.sizes import SOAK, sized
+from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import PLAIN, ask
+from tests.support.scale.sizes import SOAK, sized
 
 Three = tuple[int, int, int]
 NAMES = ("a", "b", "c")

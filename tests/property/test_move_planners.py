@@ -10,9 +10,9 @@ from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.loads import Balance
 from fleet.placement.moves.make_room import plan_room
 from fleet.placement.moves.rebalance import RebalancePlan, plan_rebalance
-from tests.support.balancing import descent, uneven_fleet, uses
-from tests.support.move_planning import World, request_for
-from tests.support.sizes import sized
+from tests.support.placement.balancing import descent, uneven_fleet, uses
+from tests.support.placement.move_planning import World, request_for
+from tests.support.scale.sizes import sized
 
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
 EXTRAS = (

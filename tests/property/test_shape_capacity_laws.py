@@ -15,7 +15,7 @@ from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
 from fleet.placement.formats.document import inventory_of
 from fleet.placement.pipeline import decide
 from tests.property.fleets import LAWS, documents, requests
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 COUNTED_MAX = 40
 GPU_FIELDS = ("gpu_count", "gpu_count_used", "mig_profiles", "mig_profiles_used", "gpus", "mig_instances", "gpu_kind")

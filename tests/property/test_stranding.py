@@ -15,10 +15,10 @@ from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.placement.moves.stranding import Arrival
-from tests.support import surviving
-from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
-from tests.support.sizes import sized
-from tests.support.surviving import destinations_of, guest_of, stranding_of
+from tests.support.placement import surviving
+from tests.support.placement.move_planning import World, pools, random_disks, random_pools, request_for
+from tests.support.placement.surviving import destinations_of, guest_of, stranding_of
+from tests.support.scale.sizes import sized
 
 
 class GpuWorld(World):

@@ -17,7 +17,7 @@ from fleet.simulation.backtest.measurements import DAEMON_METRIC, fit
 from fleet.simulation.backtest.model_fleet import ModelFleet
 from fleet.simulation.backtest.rerun import Rerunner
 from fleet.simulation.scenario import SECOND_US, NodeSpec
-from tests.support.cell_offers import cell, supplies_of
+from tests.support.placement.cell_offers import cell, supplies_of
 
 START_US = 1_800_000_000 * SECOND_US
 CONFIG = ClusterConfig(ram_overcommit_ratio=Decimal(3))

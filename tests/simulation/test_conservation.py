@@ -13,7 +13,7 @@ from fleet.placement.stage import all_strategies
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US, Scenario
 from tests.simulation.worlds import a_load, a_world, machines, simulate
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 LAWS = settings(max_examples=sized(10, soak=50))
 

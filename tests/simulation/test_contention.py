@@ -10,7 +10,7 @@ from fleet.simulation.ledger import MemoryLedger
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US, InstanceShape, NodeSpec, Scenario
 from tests.simulation.worlds import SMALL, a_load, a_world, at_once, machines, simulate
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 STALE = 5 * SECOND_US
 STRATEGIES = sorted(all_strategies())

@@ -7,6 +7,7 @@ import contextlib
 import ctypes
 import functools
 import json
+import os
 import shutil
 import signal
 from collections.abc import Iterator
@@ -15,12 +16,12 @@ from pathlib import Path
 import yaml
 
 from tests.deploy import images
-from tests.deploy.container_hosts import REFERENCE, ContainerHost, boot
+from tests.deploy.container_hosts import REFERENCE, SHARED_FOLDER, ContainerHost, boot
 from tests.deploy.site import PrivateNetwork
 from tests.deploy.site_ceph import ceph_of
 from tests.deploy.site_power import Power
 from tests.soak.runbooks import ROOT, blocks
-from tests.support.bmc import PASSWORD
+from tests.support.hosts.bmc import PASSWORD
 
 PAGE = "checklist.md"
 TUTORIAL = "../tutorials/install.md"
@@ -31,16 +32,30 @@ fleet instance create web --image tiny --cpus 1 --memory 128M --disk 1G --wait
 """
 KEPT_VARIABLE = "FLEET_TEST_KEPT_SITE"
 PACKAGES = "ceph-common qemu-block-extra fence-agents ipmitool snmp"
-# The hosts share this machine, and have neither KVM, a spare interface nor a package index.
+# The hosts share this machine, and have neither KVM nor a package index. SSH reaches a guest through `user`.
 SMALL_HOSTS = {
-    "sf_fleet_find_links": "/srv/wheels",
+    "sf_fleet_find_links": f"{SHARED_FOLDER}/wheels",
     "sf_api_workers": 1,
     "sf_node_cpu_reservation_threads": 0,
     "sf_node_disk_reservation_gb": 0,
-    "sf_bridges": {},
-    "sf_node_networks": "default=user",
+    "sf_galera_start_wait_seconds": 120,  # only to shorten the tests
+    "sf_node_networks": "default=user,lan=bridge:br0",
 }
 SETTINGS = {"CPU_MODEL": "qemu64", "SCHEDULER_TARGET_LOAD": 0, "FENCE_MAX_PER_HOUR": 100}
+# The checklist's spare interface. It loses its carrier when `switch`, the other end of its cable, goes down.
+CABLE = """
+cat > /etc/systemd/system/cable.service <<END
+[Service]
+Type=oneshot
+ExecStart=-ip link add name eno2 type veth peer name switch
+ExecStart=ip link set dev switch up
+[Install]
+WantedBy=sysinit.target
+[Unit]
+DefaultDependencies=no
+END
+systemctl enable --now cable
+"""
 CLONE_NEWNET = 0x40000000
 
 
@@ -51,12 +66,14 @@ def prepared_machines() -> Iterator[PrivateNetwork]:
         site.inventory = site.folder / "fleet-site"
         (site.inventory / "secrets").mkdir(parents=True)
         (site.inventory / "secrets/bmc.password").write_text(PASSWORD)
+        (site.inventory / "secrets/notify.url").write_text("mailto://localhost")  # no mail server runs there
         (site.folder / "network").symlink_to(f"/proc/{site.processes[0].pid}/ns/net")
         for name in ("vmlinuz", "initramfs"):
             shutil.copy(ceph.packages / name, site.folder)
         for host in site.hosts.values():
             host.offer(images.further_packages(host.release, PACKAGES))
             host.run("apt-get update -qq && apt-get install -qq --no-install-recommends nftables")  # for partitions
+            host.run(CABLE)
             shutil.copy(site.folder / "key", host.path("/root"))
             Power(host).start_bmc()
         create_users, _ = blocks("ceph.md", "Connect the cluster")
@@ -72,6 +89,20 @@ def kept_site(folder: Path) -> PrivateNetwork:
     return site
 
 
+@contextlib.contextmanager
+def kept_or_new_machines() -> Iterator[PrivateNetwork]:
+    kept = os.environ.get(KEPT_VARIABLE)
+    if kept:
+        yield kept_site(Path(kept))
+    else:
+        with prepared_machines() as site:
+            yield site
+
+
+def is_installed(site: PrivateNetwork) -> bool:
+    return (site.inventory / "secrets/admin.key").exists()
+
+
 def shell(site: PrivateNetwork, script: str) -> str:
     """Run a script on the operator's workstation, which is also that of Ceph's admin."""
     prelude = """
@@ -85,6 +116,8 @@ def shell(site: PrivateNetwork, script: str) -> str:
 def write_inventory(site: PrivateNetwork, page: str, heading: str) -> None:
     [write] = blocks(page, heading)
     shell(site, write)
+    # Kept hosts have only the wheels of their boot in /srv/wheels, and the pins may have changed since.
+    shutil.copytree(images.wheelhouse(REFERENCE["c1"]), site.folder / "shared/wheels", dirs_exist_ok=True)
     inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
     values = SMALL_HOSTS | {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
     fence = inventory["hypervisors"]["vars"].get("sf_fence")
@@ -114,6 +147,14 @@ def follow_checklist(site: PrivateNetwork) -> None:
     assert any(before)
     assert guest_processes() == before, "the tutorial's guest must keep running"
     site.hosts["c1"].run(". /etc/sf/admin.sh; fleet instance delete web --wait")
+
+
+def install_checklist(site: PrivateNetwork) -> None:
+    """The page's way for empty machines, which is quicker. On an installed site, it rolls out the present source."""
+    images.build_wheel(site.inventory)
+    write_inventory(site, PAGE, "2. Write the inventory")
+    [log_in] = blocks(TUTORIAL, "4. Log in")
+    shell(site, f"cd {ROOT}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml\n{log_in}")
 
 
 @contextlib.contextmanager

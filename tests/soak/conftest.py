@@ -3,7 +3,7 @@
 import pytest
 
 from tests.hypervisor.conftest import host_packages, hosts_folder
-from tests.support.trial import running_trial
+from tests.support.programs.trial import running_trial
 
 __all__ = ["host_packages", "hosts_folder"]
 

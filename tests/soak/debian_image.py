@@ -1,6 +1,7 @@
 """Debian disks like the official cloud images, made from packages alone.
 
 They have the official images' partitions, GRUB settings, kernel, cloud-init and netplan, and also the guest agent.
+A disk can have NetworkManager or ifupdown in place of netplan.
 `python -m tests.soak.debian_image` makes all of them and prints their paths.
 """
 
@@ -13,6 +14,7 @@ import struct
 import subprocess
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.deploy.roots import cache
 from tests.provision import MMDEBSTRAP, cannot_run, required
@@ -31,19 +33,31 @@ PACKAGES = (
     "linux-image-cloud-amd64",
     "mtools",  # fills the EFI system partition without mounting it
     "netbase",
-    "netplan.io",
     "openssh-server",
     "qemu-guest-agent",
     "sudo",
-    "systemd-resolved",
     "systemd-sysv",
     "udev",
     "zstd",
 )
+
+
+class NetworkStack(NamedTuple):
+    packages: tuple[str, ...]
+    set_up: str  # runs in the new root
+
+
+RENDERER = "echo 'system_info: {network: {renderers: [%s]}}' >/etc/cloud/cloud.cfg.d/90_renderer.cfg"
+NETWORK_STACKS = {
+    "netplan": NetworkStack(("netplan.io", "systemd-resolved"), "systemctl enable systemd-networkd"),
+    "network-manager": NetworkStack(("network-manager",), RENDERER % "network-manager" + "; : >/etc/resolv.conf"),
+    # cloud-init's ifupdown files add the IPv4 default route with `route`.
+    "ifupdown": NetworkStack(("ifupdown", "net-tools", "resolvconf"), RENDERER % "eni"),
+}
 SECTOR_BYTES = 512
 BOOT_CODE_BYTES = 440  # the part of the first sector before the disk's signature and partition table
 BIOS_PARTITION_SECTOR = 2048
-# Arguments: the new root and an output folder.
+# Arguments: the new root, an output folder, and the set-up of the network stack.
 MAKE = r"""set -e
 uuid=6f1c7a52-3d0e-4b8a-9c47-0a5e2d9b7f13
 # Debian's scripts write grub.cfg. They ask grub-probe about a disk that does not exist yet, so a script answers.
@@ -69,7 +83,7 @@ chroot "$1" env grub_mkrelpath=/usr/local/bin/grub-mkrelpath grub-mkconfig -o /b
 grep -q 'console=ttyS0' "$1/boot/grub/grub.cfg"
 mv "$1/tmp/grub-probe" "$1/usr/sbin/"
 rm "$1/usr/local/bin/grub-mkrelpath"
-chroot "$1" sh -e <<'END'
+chroot "$1" env NETWORK_SET_UP="$3" sh -e <<'END'
 cd /tmp
 truncate --size 1600M disk
 sfdisk --quiet disk <<'TABLE'
@@ -83,7 +97,7 @@ grub-mkimage -O x86_64-efi -p '(,gpt1)/boot/grub' -o BOOTX64.EFI part_gpt ext2
 mformat -i disk@@4M -T 122880 -h 64 -s 32 ::
 mmd -i disk@@4M ::EFI ::EFI/BOOT
 mcopy -i disk@@4M BOOTX64.EFI ::EFI/BOOT
-systemctl enable systemd-networkd
+eval "$NETWORK_SET_UP"
 END
 mv "$1/tmp/disk" "$1/tmp/core.img" "$2/"
 cp "$1/usr/lib/grub/i386-pc/boot.img" "$2/"
@@ -100,23 +114,25 @@ mke2fs -q -F -t ext4 -U $uuid -d "$2/root" -E nodiscard,offset=$((64 << 20)) "$2
 """
 
 
-def debian_image(release: int) -> Path:
+def debian_image(release: int, network_stack: str = "netplan") -> Path:
     """Return a raw disk that boots with BIOS and with UEFI, from the user's cache or newly made in some minutes."""
     if os.geteuid() != 0:
         cannot_run("a Debian root file system is made by root only; run this test as root")
     mmdebstrap = required(MMDEBSTRAP).path
-    digest = hashlib.sha256(" ".join((*PACKAGES, MAKE)).encode()).hexdigest()[:16]
+    stack = NETWORK_STACKS[network_stack]
+    packages = (*PACKAGES, *stack.packages)
+    digest = hashlib.sha256(" ".join((*packages, stack.set_up, MAKE)).encode()).hexdigest()[:16]
     image = cache("images") / f"debian-{release}-{digest}.raw"
     if image.exists():
         return image
     with tempfile.TemporaryDirectory(dir=image.parent) as folder:
-        make = ["sh", "-c", MAKE, "make", "$1", folder]
+        make = ["sh", "-c", MAKE, "make", "$1", folder, stack.set_up]
         command = [
             str(mmdebstrap),
             "--quiet",
             "--variant=minbase",
             "--format=null",
-            f"--include={','.join(PACKAGES)}",
+            f"--include={','.join(packages)}",
             "--dpkgopt=force-unsafe-io",
             "--dpkgopt=path-exclude=/usr/share/doc/*",
             "--dpkgopt=path-exclude=/usr/share/locale/*",
@@ -165,4 +181,6 @@ def write_bios_boot_loader(disk: Path, boot_image: bytes, core_image: bytes) -> 
 if __name__ == "__main__":
     for number in SUITES:
         print(debian_image(number), flush=True)
+    for name in NETWORK_STACKS:
+        print(debian_image(13, name), flush=True)
     print(debian_uefi_image(13))

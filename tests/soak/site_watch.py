@@ -18,8 +18,8 @@ from fleet.model.errors import ApiUnavailable
 from fleet.services.base.calls import ping
 from tests.benchmarks.load import Load
 from tests.benchmarks.stage import ProcessorTime
-from tests.support.fleet_setup import rows
-from tests.support.production_site import Node, ProductionSite
+from tests.support.ledger.fleet_setup import rows
+from tests.support.scale.production_site import Node, ProductionSite
 
 LOOK_SECONDS = 1.0
 PROBE_SECONDS = 0.25

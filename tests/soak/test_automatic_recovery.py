@@ -9,7 +9,7 @@ import pytest
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
-from tests.support.trial import SECONDS_MAX
+from tests.support.programs.trial import SECONDS_MAX
 
 pytestmark = pytest.mark.timeout(1200)
 

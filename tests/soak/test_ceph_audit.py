@@ -10,7 +10,7 @@ import pytest
 from fleet.client import WaitFailed
 from fleet.trial.control_plane import LocalControlPlane
 from tests.libvirt_node import NODE, LibvirtNode, configure, joined_node
-from tests.support.ceph_node import POOL, CephNode, ceph_node, pool_settings, until
+from tests.support.storage.ceph_node import POOL, CephNode, ceph_node, pool_settings, until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 

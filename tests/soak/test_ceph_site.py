@@ -16,8 +16,8 @@ from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
 from tests.deploy.site_ceph import ceph_of, client_packages
 from tests.soak.runbooks import blocks
-from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.ssh_guest import SSH_OPTIONS
+from tests.support.guests.numbered_blocks import NumberedBlocks
+from tests.support.guests.ssh_guest import SSH_OPTIONS
 
 pytestmark = pytest.mark.timeout(3600)
 

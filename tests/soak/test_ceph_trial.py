@@ -6,11 +6,19 @@ import pytest
 
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
-from tests.support.trial import SECONDS_MAX, running_trial
+from tests.support.programs.trial import SECONDS_MAX, running_trial
 
-pytestmark = [pytest.mark.timeout(1200), pytest.mark.usefixtures("ceph_packages", "host_packages")]
+pytestmark = [pytest.mark.timeout(1200), pytest.mark.usefixtures("ceph_packages")]
 
 
+def test_guest_boots_from_ceph(hosts_folder):
+    """`test_ceph_18.py` runs this on Debian 13."""
+    with running_trial(hosts_folder, "--ceph") as trial:
+        assert trial.create("web", "--node host-b").run("hostname") == "web"
+        assert trial.fleet("instance show web")["pool"] == "ceph"
+
+
+@pytest.mark.usefixtures("host_packages")
 def test_disk_survives_its_host_and_a_restart(hosts_folder):
     with running_trial(hosts_folder, "--ceph") as trial:
         assert "skip Ceph's blocklist" in (hosts_folder / "run.log").read_text()

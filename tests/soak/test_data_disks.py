@@ -6,8 +6,8 @@ import pytest
 
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
-from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.trial import SECONDS_MAX
+from tests.support.guests.numbered_blocks import NumberedBlocks
+from tests.support.programs.trial import SECONDS_MAX
 
 pytestmark = pytest.mark.timeout(1800)
 DISKS = ("shared", "local")

@@ -113,7 +113,7 @@ def test_guest_has_its_fixed_addresses_and_its_fork_gets_others_from_dhcp(host_p
             assert ssh("198.51.100.50", "cat /sys/class/net/eth1/address").strip() == MAC
             assert "198.51.100.53" in ssh("2001:db8::50", "resolvectl dns eth1")
             assert default_routes(source_address, "-4") == {"eth0": ("192.0.2.1", 100), "eth1": ("198.51.100.1", 200)}
-            assert default_routes(source_address, "-6") == {"eth1": ("2001:db8::1", 200)}
+            assert default_routes(source_address, "-6") == {"eth1": ("2001:db8::1", 1024)}
             assert leased(MAC) == []
 
             machine_id = ssh(source_address, "sync; cat /etc/machine-id")
@@ -123,8 +123,8 @@ def test_guest_has_its_fixed_addresses_and_its_fork_gets_others_from_dhcp(host_p
             fork = show("copy")
             [fork_address] = leased(fork["mac_addresses"][0])
 
-            # DHCP would know the fork by this id, and hand it the lease of its source.
-            assert ssh(fork_address, "cat /etc/machine-id") == machine_id
+            assert ssh(fork_address, "cat /etc/machine-id").strip() == fork["uuid"].replace("-", "")
+            assert ssh(source_address, "cat /etc/machine-id") == machine_id
             assert sorted(fork["addresses"]) == [fork_address, *leased(fork["mac_addresses"][1])]
             assert set(fork["addresses"]).isdisjoint(source["addresses"])
             assert set(fork["mac_addresses"]).isdisjoint(source["mac_addresses"])

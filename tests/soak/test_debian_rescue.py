@@ -9,7 +9,7 @@ from tests.libvirt_node import libvirt_node
 from tests.provision import IPTABLES, SSH, required
 from tests.soak.debian_image import debian_image, debian_uefi_image
 from tests.soak.node_commands import BOOT_SECONDS_MAX, fleet, follow_console
-from tests.support.ssh_guest import new_key
+from tests.support.guests.ssh_guest import new_key
 
 COMMAND_SECONDS_MAX = 300
 ADDRESS = "192.0.2.50"

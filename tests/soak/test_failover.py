@@ -14,18 +14,18 @@ import redis
 import yaml
 
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.sample import SampleIn
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
-from tests.faults.api_load import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
 from tests.faults.cluster import NODE_CPUS, NODES, SETTINGS
-from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, RedisServer, wait_until
 from tests.soak.runbooks import ROLES, add_account, blocks, mariadb_of_role, shell, sql
-from tests.support.fleet_setup import execute, rows
-from tests.support.sentinels import Sentinel
+from tests.support.databases.sentinels import Sentinel
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.rigs.api_load import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
+from tests.support.rigs.rig import METRICS, WAIT_SECONDS_MAX, Rig
 
 pytestmark = pytest.mark.timeout(900)
 

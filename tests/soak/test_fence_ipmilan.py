@@ -9,7 +9,7 @@ import yaml
 from tests.deploy import images
 from tests.deploy.container_hosts import boot
 from tests.deploy.site import wait_until
-from tests.support.bmc import BMC, FENCE, PASSWORD
+from tests.support.hosts.bmc import BMC, FENCE, PASSWORD
 
 pytestmark = pytest.mark.timeout(3000)
 

@@ -23,12 +23,12 @@ from fleet.ledger.checks.verify import Verification, verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.stage import Stage
-from tests.support.client_history import violations
-from tests.support.galera import GaleraCluster
-from tests.support.racing_clients import (
+from tests.support.databases.galera import GaleraCluster
+from tests.support.races.client_history import violations
+from tests.support.races.racing_clients import (
     NAMESPACE_WITH_ONE_CPU,
     NODE_WITH_ONE_SLOT,
     NODES,

@@ -27,16 +27,16 @@ from pathlib import Path
 
 import pytest
 
-from fleet.agent.attempt import LEASE_SECONDS
 from fleet.client import Client
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.checks.verify import Verification, verify
+from fleet.model.operation import LEASE_SECONDS
 from tests.soak import thrifty_nodes
 from tests.soak.site_watch import Phase, SiteWatch, latencies, log_lines, problems
 from tests.soak.tenant_load import SMALL_GUEST, FloodResult, SteadyTenant, flood
-from tests.support import large_fleet
-from tests.support.fleet_setup import rows
-from tests.support.production_site import NODES_PER_PROCESS, Node, ProductionSite, production_site
+from tests.support.ledger.fleet_setup import rows
+from tests.support.scale import large_fleet
+from tests.support.scale.production_site import NODES_PER_PROCESS, Node, ProductionSite, production_site
 
 NODES = int(os.environ.get("FLEET_TEST_NODES", "2000"))
 SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "600"))

@@ -16,16 +16,18 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Plan, SettleMove, Written
-from fleet.ledger.records import leases, tasks
+from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import Ending
+from fleet.ledger.records.task_state import tasks
 from fleet.model.lifecycle import OperationState
 from fleet.model.sample import SampleIn
 from fleet.services.tasks import maintenance, maintenance_wave, runner
-from tests.support import fleet_setup, placement_setup
-from tests.support.fleet_setup import execute, rows
-from tests.support.ledgers import maria, mariadb_ledger, mariadb_ledger_url
-from tests.support.rule_setup import apart
+from tests.support.databases.ledgers import maria, mariadb_ledger, mariadb_ledger_url
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.services import placement_setup
+from tests.support.services.rule_setup import apart
 
 __all__ = ["maria", "mariadb_ledger", "mariadb_ledger_url"]
 

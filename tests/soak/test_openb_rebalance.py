@@ -11,7 +11,7 @@ from fleet.model.gpu_inventory import GpuInventory
 from fleet.placement.columns import LocalCharge
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide_on
-from tests.support.move_planning import World, request_for
+from tests.support.placement.move_planning import World, request_for
 
 OPENB = ("openb_node_list_all_node.csv", "openb_pod_list_default.csv")
 

@@ -17,8 +17,8 @@ from tests.hypervisor.conftest import host_packages
 __all__ = ["host_packages"]
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
-# The unit that tidies up after libvirt belongs to the host, so a rollback leaves it.
-UNITS = "ls /etc/systemd/system/sf-*.service{,.d/*} | grep -v -e sf-tidy-libvirt -e sf-backup"
+# Some units belong to the host, so a rollback leaves them.
+UNITS = "ls /etc/systemd/system/sf-*.service{,.d/*} | grep -vE 'sf-(tidy-libvirt|backup|firewall|uplinks|cut-logs)'"
 RELEASE = f"readlink /opt/sf/venv; cat /etc/sf/config $({UNITS})"
 PIDS = "systemctl show --value --property=MainPID sf-api sf-reconciler sf-resources sf-worker"
 # Uses the secrets in /root/old against the site's own servers, and prints those that work.

@@ -16,7 +16,7 @@ CLIENT = """
 import json, sys
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespaces
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUp, WakeUps
 database, redis = (json.loads(sys.argv[1])[name] for name in ("database", "redis"))

@@ -8,18 +8,18 @@ from contextlib import ExitStack, closing
 import pytest
 
 from fleet.config.shell_file import write_shell_file
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
-from tests.faults.api_load import Api, Client
 from tests.faults.cluster import IMAGE, NODES, SETTINGS, Cluster
 from tests.faults.invariants import await_agreement
-from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.faults.scenarios import SMALL, Resize
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import HOST
 from tests.soak.runbooks import add_account, blocks, restore_by_hand, shell, sql
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
+from tests.support.rigs.api_load import Api, Client
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
 
 HELD = "worker_before_hypervisor_receive"
 GUESTS = """

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.servers import wait_until
-from tests.support.trial import running_trial
+from tests.support.programs.trial import running_trial
 
 pytestmark = pytest.mark.timeout(2400)
 LOOP = "while :; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; cat /proc/uptime >> /tmp/laps; done"

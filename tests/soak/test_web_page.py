@@ -12,13 +12,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.trial.control_plane import LocalControlPlane, command_path
-from tests.e2e.served import METRICS, As
-from tests.hypervisor.image_files import digest, qcow2, serving
+from tests.hypervisor.image_files import digest, raw, serving
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT
 from tests.servers import wait_until
-from tests.support.browser import Page, open_page
-from tests.support.fence_agents import StandInAgent
-from tests.support.fleet_setup import execute
+from tests.support.api.served import METRICS, As
+from tests.support.hosts.fence_agents import StandInAgent
+from tests.support.ledger.fleet_setup import execute
+from tests.support.programs.browser import Page, open_page
 
 SIZE = {"cpu_threads": 16, "memory_mb": 16384, "disk_gb": 120, "faults": {"delays": {"migrate": 2.0}}}
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
@@ -97,7 +97,7 @@ def test_rescue_is_shown_until_the_stop(admin: As, page: Page, tmp_path: Path) -
     act(page, "Rescue", "charged in the pool default", "Rescue is done", Image="tools")
 
     page.sees("in a rescue with the image tools")
-    assert {"Reboot", "Migrate", "Fork", "Resize", "Take snapshot"}.isdisjoint(page.texts("button"))
+    assert {"Reboot", "Migrate", "Fork", "Resize", "Take snapshot"} <= set(page.texts("button[aria-disabled=true]"))
     act(page, "Stop", "60 seconds", "Stop is done")
     wait_for_texts(page, ".title .badge", "stopped")
 
@@ -159,7 +159,7 @@ def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: 
     page.visit("create")
     page.fill("Name", "web")
     page.activate("Waiting, sleep")
-    page.toggle("Restart on failure")
+    page.choose("Restart", "on-failure")
     page.activate("Create")
     wait_for_texts(page, ".title .badge", "running")
     page.sees("after a crash or a kernel panic")
@@ -253,15 +253,15 @@ def test_create_with_addresses_and_a_schedule_that_an_update_ends(admin: As, pag
 
 
 def test_image_is_added_by_url_and_removed(plane: LocalControlPlane, admin: As, page: Page) -> None:
-    content = qcow2()
+    content = raw()
     page.visit("images")
-    with serving({"disk.qcow2": content}) as files:
+    with serving({"disk.raw": content}) as files:
         page.activate("Add by URL")
         page.fill("Name", "debian")
         page.fill("URL", f"{files.url}/absent")
         page.activate("Add")
         page.sees("404")
-        page.fill("URL", f"{files.url}/disk.qcow2")
+        page.fill("URL", f"{files.url}/disk.raw")
         page.activate("Add")
         page.sees(digest(content))
     assert not page.texts(".title .badge")

@@ -11,8 +11,8 @@ from fleet.client.errors import ClientError
 from tests.deploy.container_hosts import ContainerHost
 from tests.deploy.site import PrivateNetwork, wait_until
 from tests.deploy.site_power import Power
-from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.ssh_guest import SSH_OPTIONS
+from tests.support.guests.numbered_blocks import NumberedBlocks
+from tests.support.guests.ssh_guest import SSH_OPTIONS
 
 FLOATING_ADDRESS = "192.0.2.100"
 GUESTS = ("one", "two", "three")
@@ -88,8 +88,8 @@ class ThreeHosts:
         return self.running_hosts()[0].run("mariadb -BN fleet", stdin=f"SET wsrep_sync_wait = 1; {statement}")
 
     def fencings(self) -> list[dict]:
-        """Newest first, and without the tests of the agents."""
-        return [fencing for fencing in self.api.iterate("/fencings") if fencing["action"] != "check"]
+        """Newest first, and only those that cut a host off."""
+        return [fencing for fencing in self.api.iterate("/fencings") if fencing["action"] in {"off", "block"}]
 
     def address_holders(self) -> list[ContainerHost]:
         return [host for host in self.running_hosts() if host.run(f"ip -oneline address show to {FLOATING_ADDRESS}")]
@@ -97,6 +97,8 @@ class ThreeHosts:
     def return_to_service(self) -> None:
         """Do all that an operator has to do after a fault: switch the power on, and uncordon."""
         for power in map(Power, self.hosts):
+            if power.is_hanging():
+                power.cut()
             if not power.is_on():
                 power.restore()
 
@@ -139,7 +141,7 @@ class ThreeHosts:
 
     def concentrate_on(self, host: ContainerHost) -> None:
         """Give one host the guests, the writer, the Redis primary, the leading reconciler and the floating address."""
-        self._move_writer(host)
+        self.move_writer(host)
         self._move_redis_primary(host)
         leader = "SELECT holder FROM leases WHERE name = 'reconciler'"
         if not self.sql(leader).startswith(host.name):
@@ -157,7 +159,7 @@ class ThreeHosts:
     def _writer(self) -> str:
         return self.sql("SELECT DISTINCT address FROM writer_slots").partition(":")[0]
 
-    def _move_writer(self, host: ContainerHost) -> None:
+    def move_writer(self, host: ContainerHost) -> None:
         """A handover chooses the first other member of its URL."""
         if self._writer() != host.address:
             members = ",".join(f"{member.address}:3306" for member in (host, *self.others(host)))

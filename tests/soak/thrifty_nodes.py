@@ -11,7 +11,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.queue import questions, quiet_inbox, worker
-from tests.support import imitated_nodes
+from tests.support.scale import imitated_nodes
 
 
 def lengthen_local_timers() -> None:

@@ -7,7 +7,7 @@ from tf.utils import Diagnostics
 
 from fleet.terraform.connection import SETTINGS, Connection
 from fleet.terraform.instance import InstanceResource
-from tests.support.scripted_api import scripted_api
+from tests.support.api.scripted_api import scripted_api
 
 UUID = "0b1d6f0e-5a0c-4c5e-9d57-3f1f6f6a7c11"
 SHOWN = {

@@ -16,7 +16,7 @@ from fleet.terraform.image import ImageResource
 from fleet.terraform.instance import InstanceResource
 from fleet.terraform.provider import FleetProvider, FleetServicer
 from tests.servers import wait_until
-from tests.support import scripted_api as scripted
+from tests.support.api import scripted_api as scripted
 
 SECONDS_MAX = 15  # less than any limit of the client
 UNSET = dict.fromkeys(setting.name for setting in SETTINGS)

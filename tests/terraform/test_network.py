@@ -3,9 +3,8 @@
 import pytest
 
 from fleet.client import Client
-from fleet.trial.control_plane import LocalControlPlane
 from tests.provision import OPENTOFU, required
-from tests.servers import free_port
+from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 from tests.terraform.workspace import Workspace, standing_provider
 
 pytestmark = pytest.mark.system
@@ -18,6 +17,10 @@ resource "fleet_network" "prod" {
   subnet       = "2001:DB8:0::/64"
   gateway      = "2001:DB8::1"
   range        = "2001:db8::0010-2001:db8::20"
+
+  second_subnet = "192.0.2.0/24"
+  second_range  = "192.0.2.10 - 192.0.2.20"
+  exclude       = ["192.0.2.10-192.0.2.10", "2001:DB8::1F"]
 }
 
 resource "fleet_instance" "web" {
@@ -40,7 +43,7 @@ resource "fleet_instance" "db" {
 @pytest.fixture
 def access(tmp_path, redis_url):
     required(OPENTOFU)
-    with LocalControlPlane(port=free_port(), state=tmp_path / "var", simulated=[NODE], redis_url=redis_url) as plane:
+    with preset_plane(tmp_path / "var", NO_CACHE, simulated=[NODE], redis_url=redis_url) as plane:
         yield {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
 
 
@@ -50,6 +53,7 @@ def test_other_spellings_and_the_name_of_the_node_network_are_no_drift(access, t
         tofu.write(CONFIGURATION)
         tofu.apply()
         assert tofu.stored("web")["attributes"]["addresses"][0] == "2001:db8::10"
+        assert client.networks.get("prod").exclude == ["192.0.2.10", "2001:db8::1f"]
         tofu.assert_no_change()
         tofu.succeed("plan", "-refresh-only", "-detailed-exitcode")
 

@@ -61,6 +61,11 @@ def test_state_from_before_an_argument_existed_plans_no_change(kind, name) -> No
     assert resource.plan_update(upgraded, given).changed == []
 
 
+def test_create_names_its_restart_policy_so_that_the_clusters_default_does_not_apply():
+    assert request_body(INSTANCE.plan_create(config()).state)["restart"] == "no"
+    assert request_body(INSTANCE.plan_create(config(restart="on-failure")).state)["restart"] == "on-failure"
+
+
 def test_record_of_an_earlier_state_gets_the_fields_of_the_schema() -> None:
     old = stored() | {"fixed_addresses": {"lan": {"addresses": ["192.0.2.5/24"], "removed": 1}, "dmz": None}}
 
@@ -157,7 +162,6 @@ def test_another_spelling_plans_no_change(name, old, new) -> None:
         ("image", "debian", "alpine"),
         ("ssh_keys", None, [KEY]),
         ("ssh_keys", [KEY], [f"{KEY}\n{OTHER_KEY}\n"]),
-        ("fixed_addresses", {"lan": {"dns": ["192.0.2.1"]}}, {"lan": {"dns": ["192.0.2.1"], "search": ["a.org"]}}),
         ("user_data", "#!/bin/sh", None),
     ],
 )
@@ -165,6 +169,34 @@ def test_change_that_replaces(name, old, new) -> None:
     prior = stored() | ({} if old is None else {name: old})
 
     assert INSTANCE.plan_update(prior, config(**{name: new})).replaced_by == [name]
+
+
+@pytest.mark.parametrize(
+    ("new", "replaced_by"),
+    [
+        ({"addresses": ["192.0.2.5/24"], "gateways": ["192.0.2.1"], "dns": ["192.0.2.2"], "search": ["a.org"]}, []),
+        ({"addresses": ["192.0.2.6/24"]}, []),
+        ({"addresses": ["192.0.2.5/24"], "mac": "02:00:00:00:00:01"}, ["fixed_addresses"]),
+        ({}, ["fixed_addresses"]),
+    ],
+)
+def test_only_another_mac_or_the_loss_of_all_addresses_replaces(new, replaced_by) -> None:
+    prior = stored(networks=["lan"], fixed_addresses={"lan": {"addresses": ["192.0.2.5/24"]}})
+
+    plan = INSTANCE.plan_update(prior, config(networks=["lan"], fixed_addresses={"lan": new}))
+
+    assert plan.replaced_by == replaced_by
+
+
+@pytest.mark.parametrize(("address", "changes"), [("2001:db8::6/64", True), ("2001:DB8::5/64", False)])
+def test_another_address_needs_a_stopped_instance(address, changes) -> None:
+    prior = stored(networks=["lan"], fixed_addresses={"lan": {"addresses": ["2001:db8::5/64"]}})
+    named = {"addresses": [address], "dns": ["2001:db8::53"]}
+
+    plan = INSTANCE.plan_update(prior, config(networks=["lan"], fixed_addresses={"lan": named}))
+
+    assert (plan.state["addresses"] is Unknown) == changes
+    assert any("must be stopped" in summary for summary in plan.warnings) == changes
 
 
 def test_change_of_networks_never_replaces() -> None:

@@ -15,14 +15,14 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.client import Client
-from fleet.services.recovery import domain_audit
-from tests.faults.api_load import Api
+from fleet.services.audit import domain_audit
 from tests.faults.cluster import IMAGE, NODES, Cluster
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import OPENTOFU, required
 from tests.servers import HOST, wait_until
-from tests.support.fleet_setup import execute, rows
-from tests.support.scripted_api import dead_host
+from tests.support.api.scripted_api import dead_host
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.rigs.api_load import Api
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 from tests.terraform.workspace import Run, Workspace, ended, has_ended, standing_provider
 
 pytestmark = pytest.mark.system

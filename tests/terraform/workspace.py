@@ -14,8 +14,8 @@ from typing import Any
 import psutil
 
 from fleet.terraform import installation
-from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.provision import OPENTOFU, required
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
 
 CRASH_WORDS = ("Traceback", "internal error", "Plugin did not respond", "Plugin error", "bug in the provider")
 

@@ -11,10 +11,13 @@ from tests.numbered import proof_of
 from tests.selection import MARK
 from tests.tidy.tree import ROOT, python_files, refuse, text_of
 
-GROUPED = (Path("tests/ledger"), Path("tests/faults"))
+BY_SUBJECT = (Path("tests/e2e"), Path("tests/support"))
+FAULTS = Path("tests/faults")
 MIRRORED = {
     "tests/unit": ("src/fleet", "."),  # the top level has `daemons` and `tools`
     "tests/hypervisor": ("src/fleet/hypervisor", "src/fleet"),
+    "tests/ledger": ("src/fleet/ledger", "src/fleet"),
+    "tests/services": ("src/fleet/services",),
 }
 MAY_NAME_TEST_FILE = re.compile(r"(?<!def )\btest_")  # spares parsing the other files
 NUMBERED = re.compile(r"test_(?:[a-z]+_)?[bv]\d+_")
@@ -46,11 +49,33 @@ def test_only_test_files_give_the_system_mark() -> None:
     )
 
 
-def test_ledger_and_fault_tests_are_in_a_subject_folder() -> None:
+def test_e2e_and_support_files_are_in_a_subject_folder() -> None:
     refuse(
         f"{path}: move it into the sub-folder of its subject"
         for path in python_files()
-        if path.parent in GROUPED and path.name.startswith("test_")
+        if path.parent in BY_SUBJECT and path.name != "conftest.py"
+    )
+
+
+def is_package(folder: Path) -> bool:
+    """Whether the relative path `folder` names a package of the source, or `daemons`."""
+    return folder == Path("daemons") or (folder != Path() and (ROOT / "src/fleet" / folder).is_dir())
+
+
+def test_fault_tests_are_in_a_folder_of_the_source() -> None:
+    refuse(
+        f"{path}: move it into a sub-folder that is named after its package"
+        for path in python_files()
+        if path.is_relative_to(FAULTS) and path.name.startswith("test_")
+        if not is_package(path.parent.relative_to(FAULTS))
+    )
+
+
+def test_tests_of_services_have_one_home() -> None:
+    refuse(
+        f"{path}: move it to tests/services"
+        for path in python_files()
+        if path.is_relative_to("tests/unit/services") or path.is_relative_to("tests/ledger/services")
     )
 
 
@@ -63,7 +88,7 @@ def has_subject(test_file: Path, source: Path) -> bool:
     return any(f"{test_file.stem}_".startswith(f"test_{subject}_") for subject in subjects)
 
 
-def test_unit_and_hypervisor_tests_mirror_the_source() -> None:
+def test_tests_mirror_the_source() -> None:
     refuse(
         f"{path}: name it PACKAGE/test_MODULE.py or PACKAGE/test_MODULE_ASPECT.py, after a module in {sources[0]}"
         for folder, sources in MIRRORED.items()

@@ -1,5 +1,6 @@
 """Installs are reproducible: exact versions, known hashes and no index URL."""
 
+import json
 import re
 import tomllib
 from itertools import chain
@@ -32,6 +33,15 @@ def test_files_contain_only_pins_with_hashes() -> None:
             assert PIN.match(first), f"{path}: {first}"
             assert others != [], f"{path}: {first} has no hash"
             assert all(re.fullmatch(r" {4}--hash=sha256:[0-9a-f]{64}", line) for line in others), f"{path}: {first}"
+
+
+def test_npm_packages_have_a_hash_and_no_address() -> None:
+    packages = json.loads(text_of(Path("tools/eslint/package-lock.json")))["packages"]
+    del packages[""]  # the project itself
+
+    assert "node_modules/eslint" in packages
+    assert [name for name, pin in packages.items() if not pin.get("integrity", "").startswith("sha512-")] == []
+    assert [name for name, pin in packages.items() if "resolved" in pin] == []
 
 
 def declared() -> list[Requirement]:

@@ -1,6 +1,6 @@
 """The ledgers of `tests.ledger`, for the vectors that need one."""
 
-from tests.support.ledgers import (  # noqa: F401  # pytest finds fixtures by name
+from tests.support.databases.ledgers import (  # noqa: F401  # pytest finds fixtures by name
     db,
     db_url,
     maria,

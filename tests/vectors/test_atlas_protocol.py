@@ -13,9 +13,10 @@ from fleet.model.admission import Admitted
 from fleet.placement.walk import BACKOFF_SECONDS
 from fleet.services.base.context import Context
 from fleet.services.scheduling import place
-from tests.support import fleet_setup, placement_setup
-from tests.support.fleet_setup import ask
-from tests.support.row_locks import open_transaction
+from tests.support.databases.row_locks import open_transaction
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import ask
+from tests.support.services import placement_setup
 
 pytestmark = pytest.mark.vectors
 

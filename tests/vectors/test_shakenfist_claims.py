@@ -17,11 +17,13 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import cluster_config, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.timestamps import iso
 from fleet.services.access.authentication import Caller
-from tests.support import fleet_setup, time_travel
-from tests.support.api_client import client_for
+from tests.support.api.api_client import client_for
+from tests.support.databases import time_travel
+from tests.support.ledger import fleet_setup
 
 pytestmark = pytest.mark.vectors
 

@@ -20,8 +20,9 @@ from fleet.ledger.plan import Growth, Plan
 from fleet.model import capacity
 from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.resources import Amounts, DimensionFigure
-from tests.support import fleet_setup, time_travel
-from tests.support.fleet_setup import PLAIN, ask
+from tests.support.databases import time_travel
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import PLAIN, ask
 
 pytestmark = pytest.mark.vectors
 

@@ -9,7 +9,14 @@ from fleet.api.metrics import (
     PROBLEMS,
     REQUEST_SECONDS,
 )
-from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES, REPLICATION_GAUGES, YES
+from fleet.services.monitoring.metric_catalogue import (
+    COUNTERS,
+    GAUGES,
+    GUEST_GAUGES,
+    GUESTS_TRUNCATED,
+    REPLICATION_GAUGES,
+    YES,
+)
 
 COMMAND = "python -m tools.reference.metrics > docs/reference/metrics.md"
 PROCESS_METRICS = [
@@ -21,6 +28,7 @@ PROCESS_METRICS = [
 def metric_names() -> frozenset[str]:
     """Return the series names that a query can use."""
     names = {LEDGER_UP, CERTIFICATE_EXPIRY, *(gauge.name for gauge in (*GAUGES, *REPLICATION_GAUGES))}
+    names |= {gauge.name for gauge in (*GUEST_GAUGES, GUESTS_TRUNCATED)}
     names |= {f"{counter.name}_total" for counter in COUNTERS}
     for metric, _ in PROCESS_METRICS:
         suffixes = ("_total",) if metric.type == "counter" else ("_bucket", "_count", "_sum")
@@ -38,6 +46,7 @@ def page() -> str:
         f"| `{one.name}_total` | {one.unit} | {one.meaning} | {_code(one.messages)} |" for one in COUNTERS
     )
     replication = "\n".join(f"| `{one.name}` | {one.unit} | {one.meaning} |" for one in REPLICATION_GAUGES)
+    guests = "\n".join(f"| `{one.name}` | {one.unit} | {one.meaning} |" for one in (*GUEST_GAUGES, GUESTS_TRUNCATED))
     process = ""
     for metric, labels in PROCESS_METRICS:
         suffix, unit = ("_total", "requests") if metric.type == "counter" else ("", "seconds")
@@ -59,6 +68,16 @@ not `sum`. Removed objects have no series. While the database is unavailable, on
 |---|---|---|---|
 | `{LEDGER_UP}` | | {YES} | {LEDGER_UP_MEANING} |
 {gauges}
+
+## The guests
+
+These exist only with [`METRICS_GUESTS_MAX`](../operator/pressure.md#keep-a-longer-history), for running guests
+whose node has a fresh sample. Rates are means over about a minute. Each `guest_*` gauge has the labels
+{_code(GUEST_GAUGES[0].labels)}. Aggregate them with `max`.
+
+| gauge | unit | meaning |
+|---|---|---|
+{guests}
 
 ## The database servers
 

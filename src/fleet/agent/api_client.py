@@ -18,10 +18,10 @@ from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.model.errors import (
     ApiUnavailable,
     Conflict,
-    FencedOff,
     Forbidden,
     InvalidRequest,
     NodeNotFound,
+    OperationLeaseLost,
     WorkerUnavailable,
 )
 from fleet.services.base.calls import Lane, NodeCall, P, R
@@ -34,7 +34,8 @@ ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0
 TRANSFER_SILENCE_SECONDS: Final = 120.0  # the API syncs a large file to its store
 # Every host would give these answers. After any other error, the next host gets the call.
 FINAL_ERRORS: Final = {
-    error.code: error for error in (Conflict, FencedOff, Forbidden, InvalidRequest, NodeNotFound, WorkerUnavailable)
+    error.code: error
+    for error in (Conflict, OperationLeaseLost, Forbidden, InvalidRequest, NodeNotFound, WorkerUnavailable)
 }
 
 _log = get_logger(__name__)

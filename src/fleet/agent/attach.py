@@ -55,7 +55,7 @@ class Consoles:
         self._seats: dict[_Seat, str] = {}  # with the guest's uuid, until the session's thread has ended
 
     def attach(self, question: Message) -> Message:
-        """Answer the question of `services/operations/attach.py`, and leave the session running."""
+        """Answer the question of `services/operations/node/attach.py`, and leave the session running."""
         try:
             self._begin(question)
         except _TooMany as limit:

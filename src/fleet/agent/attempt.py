@@ -17,17 +17,16 @@ from fleet.measure.facts import Machine
 from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
-from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
+from fleet.model.errors import ApiUnavailable, FleetError, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.operation import LEASE_SECONDS, LeasedOperation, WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.base.calls import ControlPlane, NodeCall, NodeScope, P, R
-from fleet.services.operations import held_operation
-from fleet.services.operations.held_operation import current_kind, settle_points
+from fleet.services.operations.engine import held_operation
+from fleet.services.operations.engine.held_operation import current_kind, settle_points
 from fleet.services.recovery import sole_writer
 from fleet.telemetry import get_logger, logged_errors
 
-LEASE_SECONDS: Final = 15.0  # short, so that the work of a dead process is taken over soon
 BEATS_PER_LEASE: Final = 3
 POLL_SECONDS: Final = 1.0  # between two reports of progress, and two checks for a cancel
 POLLING_OPERATIONS: Final = 4  # of one namespace; more of them poll less often
@@ -42,7 +41,7 @@ _log = get_logger(__name__)
 
 
 class Heartbeat:
-    """A thread that extends the leases in `held`. It ignores a lost lease; the next fenced write detects that."""
+    """A thread that extends the leases in `held`. It ignores a lost lease; the next write detects that."""
 
     def __init__(self, control: ControlPlane, *, seconds: float = LEASE_SECONDS) -> None:
         self.seconds = seconds
@@ -73,7 +72,7 @@ class Heartbeat:
             if leased.uuid != uuid:
                 continue
             errors = logged_errors(_log, "operation.heartbeat_missed", "operation.broke", operation_id=leased.uuid)
-            with errors, suppress(FencedOff):
+            with errors, suppress(OperationLeaseLost):
                 self._control.call(held_operation.renew, leased, self.seconds)
 
     def _beat(self) -> None:
@@ -133,7 +132,7 @@ class WorkerContext:
 
 
 class OperationAttempt:
-    """`results` came with the lease (`services/operations/begin.py`), which the worker asked for at `leased_at`."""
+    """`results` came with the lease (`operations/engine/begin.py`), which the worker asked for at `leased_at`."""
 
     def __init__(
         self,

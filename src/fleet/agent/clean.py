@@ -1,13 +1,19 @@
 """Removing what a move left on a node without the guest."""
 
+from typing import Final
+
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
-from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
-from fleet.services.operations import clean
-from fleet.services.operations.displaced_disks import Displacement
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import MigrationStep, WorkResult
+from fleet.model.operation_params import CleanParams, Displacement
+from fleet.services.operations.deletion import clean
+
+MOVE_POLL_SECONDS: Final = 0.05
+MOVE_POLLS_MAX: Final = 20  # enough for an attempt that has aborted its own move, and only has to return
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -15,6 +21,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(clean.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
+    if not _await_moves(attempt):
+        return attempt.retry("the node still works on the move that has ended")
     kept_paths = []
     try:
         if isinstance(job, Displacement):
@@ -25,6 +33,20 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return attempt.retry(error.detail)
     attempt.fault("worker_after_hypervisor_clean")
     return attempt.call(clean.done, ", ".join(kept_paths) or None)
+
+
+def _await_moves(attempt: OperationAttempt) -> bool:
+    """A fence ends a move while its destination may still prepare it, and so create files after the clean-up.
+
+    False: such an attempt still runs in this worker.
+    """
+    for _ in range(MOVE_POLLS_MAX):
+        held = [leased for leased in attempt.worker.heartbeat.held.copy() if leased.node_id == attempt.leased.node_id]
+        kinds = {leased.kind for leased in held if leased.instance_uuid == attempt.instance_uuid}
+        if kinds.isdisjoint({OperationKind.MIGRATE, OperationKind.EVACUATE}):
+            return True
+        attempt.worker.sleep(MOVE_POLL_SECONDS)
+    return False
 
 
 def put_back(attempt: OperationAttempt, displacement: Displacement) -> None:
@@ -49,10 +71,10 @@ def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
     _require_storage(attempt)
     # The domain goes with the first call, so that it does not wait for a further pool that is offline.
     for pool in dict.fromkeys([DEFAULT_POOL, *unused]):
-        stays = pool not in unused or leased.step == KEEP_DISKS
+        stays = pool not in unused or leased.keeps_disks
         may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid, pool)
         deletes = not stays and not may_be_shared
-        sets_aside = pool in unused and leased.params.get("set_aside")
+        sets_aside = pool in unused and CleanParams.of(leased.params).set_aside
         if deletes or sets_aside:
             safeguard.require_sole_user(attempt, [pool], has_domain=has_domain)
         if deletes and leftover.data_disks is not None:
@@ -61,7 +83,7 @@ def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
         if sets_aside:
             attempt.require_writable([pool])
             kept_paths.append(driver.set_aside(uuid, AsideReason.EVACUATED.suffix(leased.uuid), pool))
-        elif pool in unused and leased.step == KEEP_DISKS:
+        elif pool in unused and leased.keeps_disks:
             driver.disown_copy(uuid, pool)
     return [path for path in kept_paths if path]
 

@@ -8,10 +8,12 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
 from fleet.hypervisor.contract import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.errors import FencedOff
+from fleet.model.errors import OperationLeaseLost
 from fleet.model.operation import WorkResult
-from fleet.services.operations import clean, create, held_operation
-from fleet.services.operations.preflight import must_stay
+from fleet.services.operations.creation import create
+from fleet.services.operations.creation.preflight import must_stay
+from fleet.services.operations.deletion import clean
+from fleet.services.operations.engine import held_operation
 from fleet.storage.listings import shared_listings
 from fleet.telemetry import get_logger, logged_errors
 
@@ -65,7 +67,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.fault("worker_after_hypervisor_create")
     try:
         return attempt.settle(create.done, attempt.guest())
-    except FencedOff:
+    except OperationLeaseLost:
         # Remove the domain if the instance was redirected or given up in the meantime.
         with logged_errors(_log, "domain.left_over", instance_id=spec.uuid, node=leased.node):
             leftover = attempt.control.call(clean.leftover, leased.node_id, spec.uuid)

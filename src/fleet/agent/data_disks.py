@@ -1,4 +1,4 @@
-"""Adding, growing and removing a data disk on its node. `services/operations/data_disks.py` has the table of steps."""
+"""Adding, growing and removing a data disk on its node. `operations/disks/data_disks.py` has the table of steps."""
 
 from contextlib import suppress
 
@@ -10,8 +10,8 @@ from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import CHANGING_STEP, WorkResult
 from fleet.model.progress import ProgressReport, never
-from fleet.services.operations import data_disks
-from fleet.services.operations.data_disks import DiskJob
+from fleet.services.operations.disks import data_disks
+from fleet.services.operations.disks.data_disks import DiskJob
 
 
 def run(attempt: OperationAttempt) -> WorkResult:

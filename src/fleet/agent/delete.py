@@ -4,8 +4,8 @@ from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError, StorageOffline
-from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, WorkResult
-from fleet.services.operations import delete
+from fleet.model.operation import WorkResult
+from fleet.services.operations.deletion import delete
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -23,8 +23,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
         _require_storage(attempt)
         safeguard.require_sole_user(attempt, job.pools, has_domain=has_domain)
         attempt.fault("worker_before_hypervisor_delete")
-        kept = attempt.driver.delete_adopted_disks(uuid) if leased.step == DELETE_DISKS else {}
-        keeps_disks = leased.step == KEEP_DISKS or bool(kept)
+        kept = attempt.driver.delete_adopted_disks(uuid) if leased.deletes_adopted_disks else {}
+        keeps_disks = leased.keeps_disks or bool(kept)
         if not keeps_disks and job.data_disks is not None:
             paths = safeguard.keep_unlisted(attempt, job.pools, job.data_disks)
             kept = dict.fromkeys(paths, "the ledger does not list it")

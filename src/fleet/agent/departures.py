@@ -10,7 +10,7 @@ from fleet.agent.domain_watch import DomainWatch
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import departures
+from fleet.services.operations.moves import departures
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

@@ -12,17 +12,17 @@ from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.preflight import measure_room
 from fleet.agent.safeguard import WorkStopped
 from fleet.model.driver_errors import StorageOffline
-from fleet.model.errors import FencedOff
+from fleet.model.errors import OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
-from fleet.services.operations.begin import lease_and_begin
-from fleet.services.operations.held_operation import current_kind
+from fleet.services.operations.engine.begin import lease_and_begin
+from fleet.services.operations.engine.held_operation import current_kind
+from fleet.services.operations.engine.storage_waits import wait_for_storage
 from fleet.services.operations.kinds import KINDS
-from fleet.services.operations.storage_waits import wait_for_storage
 from fleet.telemetry import get_logger
 
 _HANDLERS: Final[Mapping[OperationKind, Callable[[OperationAttempt], WorkResult]]] = {
-    kind: import_module(f"fleet.agent.{row.module}").run for kind, row in KINDS.items()
+    kind: import_module(f"fleet.agent.{row.agent_module}").run for kind, row in KINDS.items()
 }
 
 _log = get_logger(__name__)
@@ -55,7 +55,7 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
     try:
         with worker.heartbeat.holding(leased):
             result = _run(OperationAttempt(worker, leased, begun.results, leased_at))
-    except FencedOff:
+    except OperationLeaseLost:
         result = WorkResult.LEASE_LOST
     _log.info(
         "operation.attempted",

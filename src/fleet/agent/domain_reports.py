@@ -12,15 +12,11 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import ComparedNode, Domain
 from fleet.model.driver_errors import StorageOffline
+from fleet.services.audit import found_disks
+from fleet.services.audit.domain_comparison import compare_domains, compared_nodes, confirm_differences
+from fleet.services.audit.domain_differences import DifferenceKind
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import guests
-from fleet.services.recovery import found_disks
-from fleet.services.recovery.domain_comparison import (
-    DifferenceKind,
-    compare_domains,
-    compared_nodes,
-    confirm_differences,
-)
+from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors
 
 INTERVAL_SECONDS: Final = 180.0
@@ -43,7 +39,9 @@ def measured_domains(
     for domain in domains:
         sizes_gb = dict(sizes.get(domain.uuid, {}))
         root_gb = sizes_gb.pop(ROOT, None)
-        measured.append(replace(domain, real_disk_gb=root_gb, real_data_disks_gb=sizes_gb))
+        measured.append(
+            replace(domain, real_disk_gb=root_gb or None, real_data_disks_gb=sizes_gb, lacks_root_file=root_gb == 0)
+        )
     return measured
 
 

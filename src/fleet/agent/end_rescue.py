@@ -1,4 +1,4 @@
-"""Shutting a rescue system down, and removing its disk (`services/operations/end_rescue.py`)."""
+"""Shutting a rescue system down, and removing its disk (`services/operations/power/end_rescue.py`)."""
 
 from contextlib import suppress
 from functools import partial
@@ -9,7 +9,7 @@ from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.guest import Guest
 from fleet.model.operation import WorkResult
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import end_rescue
+from fleet.services.operations.power import end_rescue
 
 
 def request_if_needed(control: ControlPlane, driver: Hypervisor, guest: Guest) -> bool:

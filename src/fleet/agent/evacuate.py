@@ -14,11 +14,14 @@ from fleet.agent import clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import DomainSpec
 from fleet.model.disks import Disk
+from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
-from fleet.services.operations import disk_waits, evacuate, held_operation
-from fleet.services.operations.evacuate import EvacuationJob
+from fleet.model.operation_params import EvacuationParams
+from fleet.services.operations.engine import disk_waits, held_operation
+from fleet.services.operations.moves import evacuate
+from fleet.services.operations.moves.evacuate import EvacuationJob
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -29,7 +32,16 @@ def run(attempt: OperationAttempt) -> WorkResult:
     has_begun = leased.step == CREATING_STEP
     if job.interruption and (not has_begun or attempt.domain_exists() is False):
         return _abort(attempt, job, job.interruption, has_begun=has_begun)
-    attempt.require_storage()
+    try:
+        attempt.require_storage()
+    except StorageOffline:
+        # While it is lost, its guest would hang here. Once it has arrived, it can leave this node like any other.
+        if has_begun and _has_only_report_left(attempt, job):
+            return _report(attempt, {})
+        if has_begun and _has_changed_nothing(attempt, job):
+            # At the earlier step, the task can take the move back and choose a node that has the storage.
+            attempt.call(evacuate.mark_receiving, attempt.lease_seconds)
+        raise
     kept_paths: Mapping[str, str] = {}
     try:
         spec = job.definition.require()
@@ -53,9 +65,31 @@ def run(attempt: OperationAttempt) -> WorkResult:
             return attempt.retry(error.detail)
         return _abort(attempt, job, error.detail, has_begun=has_begun)
     attempt.fault("worker_after_hypervisor_evacuate")
+    return _report(attempt, kept_paths)
+
+
+def _has_only_report_left(attempt: OperationAttempt, job: EvacuationJob) -> bool:
+    """Whether an earlier attempt has made the domain, on disks that stay as they are."""
+    spec = job.definition.spec
+    if spec is None or spec.unconfirmed_disks or job.displacement:
+        return False
+    with suppress(HypervisorError):
+        domain = attempt.domain()
+        return domain is not None and domain.state in {DomainState.RUNNING, DomainState.SHUT_OFF}
+    return False
+
+
+def _has_changed_nothing(attempt: OperationAttempt, job: EvacuationJob) -> bool:
+    """Whether the earlier attempts have neither replaced a disk nor left a domain."""
+    is_restart = EvacuationParams.of(attempt.leased.params).method == EvacuationMethod.RESTART
+    return is_restart and not job.displacement and attempt.domain_exists() is False
+
+
+def _report(attempt: OperationAttempt, kept_paths: Mapping[str, str]) -> WorkResult:
+    uuid = attempt.instance_uuid
     result = attempt.settle(evacuate.done, attempt.guest(), kept_paths)
-    resize.follow_domain(attempt.control, attempt.driver, spec.uuid, leased.node_id)
-    update.write_record(attempt.control, attempt.worker.hypervisor_of, spec.uuid)
+    resize.follow_domain(attempt.control, attempt.driver, uuid, attempt.leased.node_id)
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, uuid)
     return result
 
 
@@ -63,7 +97,7 @@ def _prepare(attempt: OperationAttempt, job: EvacuationJob, spec: DomainSpec) ->
     attempt.fetch_image(spec)
     for displacement in job.abandoned:
         clean.put_back(attempt, displacement)
-    if attempt.leased.params["method"] == EvacuationMethod.CREATE:
+    if EvacuationParams.of(attempt.leased.params).method == EvacuationMethod.CREATE:
         if job.shared_pools.issuperset(spec.pools):
             return
         # An unfinished create may or may not have left its disks.

@@ -5,7 +5,8 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import WorkResult
-from fleet.services.operations import fork
+from fleet.model.operation_params import ForkParams
+from fleet.services.operations.creation import fork
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -18,7 +19,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.fault("worker_before_hypervisor_copy_disk")
         attempt.worker.free_slot()
         # Every attempt makes this call: a failed create removes the disk, and the next one would write an empty disk.
-        attempt.driver.copy_disk(attempt.leased.params["source"], spec, attempt.progress, attempt.cancelled)
+        attempt.driver.copy_disk(ForkParams.of(attempt.leased.params).source, spec, attempt.progress, attempt.cancelled)
         attempt.fault("worker_after_hypervisor_copy_disk")
         attempt.take_slot()
         if attempt.is_interrupted():  # a short copy ends before the driver asks

@@ -9,7 +9,7 @@ from typing import Final
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.guest import Guest
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import guests
+from fleet.services.operations.node import guests
 
 # A quota or a thin volume can refuse writes although the file system shows room. Each new pause causes a report.
 RETRY_SECONDS: Final = 30.0

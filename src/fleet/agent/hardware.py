@@ -1,4 +1,4 @@
-"""Starting a guest on the hardware of its charge (`services/operations/hardware.py`)."""
+"""Starting a guest on the hardware of its charge (`services/operations/boot/hardware.py`)."""
 
 from collections.abc import Callable
 from functools import partial
@@ -9,11 +9,14 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import ProgressReport
-from fleet.services.operations import hardware
-from fleet.services.operations.hardware import Equipment
+from fleet.services.operations.boot import boot_settings, hardware
+from fleet.services.operations.boot.hardware import Equipment
+from fleet.telemetry import get_logger, logged_errors
 
 ASK_AGAIN_SECONDS: Final = 2.0
 QUESTIONS_MAX: Final = 40  # they outlast the minute between two samples
+
+_log = get_logger(__name__)
 
 
 def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
@@ -34,6 +37,15 @@ def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Calla
             raise
         _equip(attempt, replacement)
         power_on()
+
+
+def renew_networks(attempt: OperationAttempt) -> None:
+    """Prepare a boot that the control plane has not foreseen. Old settings are better than a guest that stays off."""
+    uuid = attempt.instance_uuid
+    with logged_errors(_log, "guest.networks_not_renewed", instance_id=uuid):  # compat(0.4.0): its API lacks the call
+        record = attempt.call(boot_settings.renewed_record)
+        update.apply_networks(attempt.control, attempt.driver, uuid, record)
+    attempt.renew_lease()  # its loss may be the error that was only logged
 
 
 def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:

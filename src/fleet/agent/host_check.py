@@ -2,7 +2,7 @@
 
 import re
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,12 +16,14 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.open_check import failure_to_open
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.host import AARCH64, Host
+from fleet.hypervisor.libvirt.network.bridges import same_bridge
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import MachineGpus, this_driver
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.findings import Finding, Verdict
 from fleet.model.gpu_report import HELD_BY
+from fleet.model.network import parse_networks
 from fleet.storage.pools import Pools
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
@@ -35,6 +37,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     try:
         link = LibvirtConnection(settings.libvirt_uri)
         host = link.call(link.host, LIBVIRT_SECONDS)
+        groups = link.call(partial(same_bridge, networks=parse_networks(settings.node_networks)))
     except HypervisorError as error:
         remedy = "install libvirt and QEMU, start libvirtd, and run this as root"
         yield Finding("libvirt", Verdict.FAILED, error.detail, remedy)
@@ -45,6 +48,8 @@ def check_host(settings: Settings) -> Iterator[Finding]:
         yield Finding("libvirt", Verdict.OK, host.version)
         yield check_kvm(host)
         yield check_firmware(host)
+        for group in groups:
+            yield check_second_name(group.split(","), settings.node_closed_networks)
     yield check_ksm(is_unit_active)
     file = Path(settings.gpu_inventory_file) if settings.gpu_inventory_file else None
     gpus = MachineGpus(this_driver(), file)
@@ -101,6 +106,16 @@ def check_firmware(host: Host) -> Finding:
     if host.arch == AARCH64:
         return Finding("firmware", Verdict.FAILED, "there is no UEFI firmware, and no arm64 guest starts", remedy)
     return Finding("firmware", Verdict.WARNING, "there is no UEFI firmware, so the node gets no UEFI guests", remedy)
+
+
+def check_second_name(names: Sequence[str], closed: Collection[str]) -> Finding:
+    """Only the API knows the cluster networks. But a closed network is there to be restricted."""
+    problem = f"{' and '.join(names)} are the same bridge"
+    remedy = "keep only one of these names in NODE_NETWORKS"
+    open_names = [name for name in names if name not in closed]
+    if 0 < len(open_names) < len(names):
+        return Finding("networks", Verdict.FAILED, f"{problem}, which is closed, but not as {open_names[0]}", remedy)
+    return Finding("networks", Verdict.WARNING, f"{problem}, so no cluster network can restrict it", remedy)
 
 
 def check_ksm(is_active: Callable[[str], bool], sysfs: Path = Path("/sys")) -> Finding:

@@ -7,7 +7,7 @@ arrived. So the guest's location is certain even after a lost answer or a crash.
 from base64 import b64decode
 from contextlib import suppress
 
-from fleet.agent import resize, sleep, update
+from fleet.agent import hardware, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
@@ -15,9 +15,9 @@ from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
 from fleet.model.errors import FleetError
 from fleet.model.operation import MigrationStep, WorkResult
-from fleet.services.operations import finish_migration, migrate
-from fleet.services.operations.hardware_moves import STARTED
-from fleet.services.operations.migrate import MigrationJob
+from fleet.services.operations.moves import finish_migration, migrate
+from fleet.services.operations.moves.hardware_moves import STARTED
+from fleet.services.operations.moves.migrate import MigrationJob
 from fleet.storage.listings import shared_listings
 from fleet.telemetry import get_logger, logged_errors
 
@@ -77,7 +77,7 @@ def _goes_on_offline(attempt: OperationAttempt, job: MigrationJob) -> bool:
     try:
         attempt.require_storage()
     except StorageOffline:
-        if job.is_urgent:
+        if job.is_urgent or job.may_leave_again:
             return True
         raise
     return False
@@ -155,6 +155,7 @@ def _resume_or_boot(attempt: OperationAttempt, job: MigrationJob) -> None:
     if job.is_urgent or domain is None or domain.state is not DomainState.SHUT_OFF:
         return
     attempt.require_sole_writer(attempt.leased.pools)
+    hardware.renew_networks(attempt)
     attempt.driver.start(uuid, attempt.progress)
 
 
@@ -184,7 +185,7 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     driver = attempt.driver
     uuid = attempt.instance_uuid
     try:
-        if _arrives_held(attempt, job) and migrate.UNCONFIRMED in attempt.leased.params:
+        if _arrives_held(attempt, job) and attempt.leased.unconfirmed_source_id is not None:
             _resume_or_boot(attempt, job)
         elif job.running:
             driver.release_hold(uuid)

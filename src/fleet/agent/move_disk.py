@@ -1,6 +1,7 @@
-"""Moving a disk to another pool of its node. `services/operations/move_disk.py` has the table of steps."""
+"""Moving a disk to another pool of its node. `services/operations/disks/move_disk.py` has the table of steps."""
 
 from dataclasses import replace
+from typing import Final
 
 from fleet.agent import safeguard, sleep, update
 from fleet.agent.attempt import OperationAttempt
@@ -9,9 +10,14 @@ from fleet.model.disk_move import DiskMove, MovePhase
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
-from fleet.model.operation import RECOVERY, WorkResult
-from fleet.services.operations import move_disk
-from fleet.services.operations.move_disk import DiskMoveJob
+from fleet.model.operation import WorkResult
+from fleet.services.operations.disks import move_disk
+from fleet.services.operations.disks.move_disk import DiskMoveJob
+from fleet.telemetry import get_logger
+
+_REMOVAL_FAULTS: Final = frozenset({Fault.REFUSED, Fault.DISK_LOCKED})  # with DISK_IN_USE, the guest may need the spare
+
+_log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -24,7 +30,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         result = _carry_out(attempt, job)
     except HypervisorError as error:
-        if error.transient and attempt.may_retry and not job.is_interrupted:
+        if _may_retry(attempt, job, error):
             return attempt.retry(error.detail)
         result = attempt.call(move_disk.failed, error.detail)
     except StorageOffline:
@@ -35,9 +41,13 @@ def run(attempt: OperationAttempt) -> WorkResult:
     return result
 
 
+def _may_retry(attempt: OperationAttempt, job: DiskMoveJob, error: HypervisorError) -> bool:
+    return error.transient and attempt.may_retry and not job.is_interrupted
+
+
 def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
     safeguard.require_current(attempt)
-    may_copy = not job.is_interrupted and RECOVERY not in attempt.leased.params
+    may_copy = not job.is_interrupted and not attempt.leased.is_disk_recovery
     problem = ""
     move = _locate(attempt, job.move.disk)
     if job.move.phase is MovePhase.SWITCHED:  # a new copy would hide that the guest may have lost writes
@@ -60,6 +70,12 @@ def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
         # A pool that the guest does not need must not keep it from starting or from leaving the node.
         if may_copy or move.spare_pool in {DEFAULT_POOL, *(disk.pool for disk in move.listed(job.disks))}:
             raise
+        kept = f"{move.spare_pool}/{attempt.instance_uuid}"
+    except HypervisorError as error:
+        if error.fault not in _REMOVAL_FAULTS or _may_retry(attempt, job, error):
+            raise
+        # The guest's disk is settled, so its other copy is a leftover.
+        _log.warning("disk_move.spare_stays", instance_id=attempt.instance_uuid, reason=error.detail)
         kept = f"{move.spare_pool}/{attempt.instance_uuid}"
     attempt.fault("worker_after_hypervisor_discard_spare")
     return attempt.settle(move_disk.done, problem, kept, attempt.guest())
@@ -105,7 +121,7 @@ def _discard_spare(attempt: OperationAttempt, move: DiskMove, occasion: str) -> 
         attempt.worker.require_storage()
     safeguard.require_sole_user(attempt, [move.spare_pool], has_domain=True)
     suffix = None
-    if RECOVERY in attempt.leased.params or not move.is_spare_redundant:
+    if attempt.leased.is_disk_recovery or not move.is_spare_redundant:
         # One attempt can set two volumes aside, and a suffix takes only one.
         suffix = f"{AsideReason.MOVED.suffix(attempt.leased.uuid)}-{attempt.leased.number}-{occasion}"
     return attempt.driver.discard_spare(attempt.instance_uuid, move.disk, move.spare_pool, suffix)

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from fleet.hypervisor.contract import Abilities
 from fleet.model.guest import Guest
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import node_report
-from fleet.services.operations.node_report import ReportAnswer
+from fleet.services.operations.node import node_report
+from fleet.services.operations.node.node_report import ReportAnswer
 
 
 class NodeReport:

@@ -17,7 +17,7 @@ from fleet.model.domain import Domain, StopCause
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import guests
+from fleet.services.operations.node import guests
 
 
 def is_preserved(domain: Domain) -> bool:

@@ -2,19 +2,24 @@
 
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
-from fleet.agent import end_rescue, hardware, resize, sleep
+from fleet.agent import end_rescue, hardware, resize, safeguard, sleep, stale_target
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Grace
+from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
+from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import CutCause
-from fleet.services.operations import disk_waits, power
-from fleet.services.operations.hardware import Equipment
-from fleet.services.operations.power import PowerJob
+from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.engine import disk_waits
+from fleet.services.operations.power import power
+from fleet.services.operations.power.power import PowerJob
 from fleet.telemetry import get_logger
+
+_CANNOT_RESUME: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN, DomainState.SHUT_OFF})
 
 _log = get_logger(__name__)
 
@@ -30,13 +35,14 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return sleep.restore_first(
             attempt, job.equipment, lambda why: attempt.call(power.failed, why, still_asleep=True)
         )
-    if STALE_MEMORY in leased.params:
+    if leased.discards_memory:
         try:
             attempt.driver.stop(uuid, force=True)
-        except HypervisorError as error:  # retried without limit: the next start would restore that memory
+            if job.redefinition:
+                stale_target.redefine(attempt, job.redefinition)
+        except HypervisorError as error:  # retried without limit: the next start would use that memory, or that disk
             return attempt.retry(error.detail)
-    if leased.kind is not OperationKind.STOP or not leased.forced:  # a guest needs its disk even to shut down
-        attempt.require_storage()
+    _require_ready(attempt, job)
     attempt.fault(f"worker_before_hypervisor_{leased.kind}")
     if leased.kind is not OperationKind.START and not leased.forced:
         attempt.worker.free_slot()  # the guest may take up to an hour
@@ -47,7 +53,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     cancelled = partial(_is_cancelled, attempt)
     try:
         if leased.kind is OperationKind.START:
-            hardware.start(attempt, job.equipment)
+            _start(attempt, job)
         elif leased.kind is OperationKind.STOP:
             attempt.driver.stop(uuid, force=leased.forced, cancelled=cancelled, grace=grace)
         elif leased.forced:
@@ -63,11 +69,28 @@ def run(attempt: OperationAttempt) -> WorkResult:
         may_wait = error.fault is Fault.DISK_LOCKED and (leased.kind is OperationKind.START or is_after_kill)
         if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
             return waits
-        if (error.transient or leased.step == AFTER_RESTART) and attempt.may_retry:
+        if (error.transient or leased.is_after_failure) and attempt.may_retry:
             return attempt.retry(error.detail)
         return attempt.call(power.failed, error.detail)
     attempt.fault(f"worker_after_hypervisor_{leased.kind}")
     return _report(attempt, job)
+
+
+def _start(attempt: OperationAttempt, job: PowerJob) -> None:
+    """A guest that the ledger has as paused boots anew if it has panicked, or if its process has ended."""
+    domain = attempt.domain() if job.paused else None
+    if domain is not None and domain.state in _CANNOT_RESUME and domain.request.get("interfaces"):
+        if domain.state.holds_capacity:
+            attempt.driver.stop(attempt.instance_uuid, force=True)  # only a new process reads a new seed
+        hardware.renew_networks(attempt)
+    hardware.start(attempt, job.equipment)
+
+
+def _require_ready(attempt: OperationAttempt, job: PowerJob) -> None:
+    if not attempt.leased.is_forced_stop:  # a guest needs its disk even to shut down
+        attempt.require_storage()
+    if job.follows_host_boot:
+        safeguard.require_only_copy(attempt)
 
 
 def _report(attempt: OperationAttempt, job: PowerJob) -> WorkResult:
@@ -95,8 +118,15 @@ def _announce_cut(attempt: OperationAttempt, job: PowerJob, cause: CutCause) -> 
 
 
 def _awaits_start(attempt: OperationAttempt, job: PowerJob) -> bool:
-    """Whether the guest has a pending resize, or a disk that it had no port for."""
+    """Whether the guest has a pending resize, an outdated seed, or a disk that it had no port for."""
     if job.sizes and job.sizes.is_pending:
+        return True
+    record = job.equipment.spec.record if job.equipment else None
+    if (
+        record
+        and record.request.get("interfaces")
+        and not attempt.driver.change_networks(attempt.instance_uuid, record)
+    ):
         return True
     domain = attempt.domain() if job.equipment and job.equipment.spec.data_disks else None
     return domain is not None and bool(domain.detached_disks)

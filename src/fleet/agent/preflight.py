@@ -1,4 +1,4 @@
-"""Measuring a node for the last check before a create (`services/operations/preflight.py`).
+"""Measuring a node for the last check before a create (`services/operations/creation/preflight.py`).
 
 Memory and disk are those of the whole machine. A node's share of them depends on all its domains, and listing these
 would cost more than the rest of the operation.
@@ -24,8 +24,8 @@ from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.network import parse_networks
 from fleet.model.units import GIB
-from fleet.services.operations.create import CreateJob
-from fleet.services.operations.preflight import (
+from fleet.services.operations.creation.create import CreateJob
+from fleet.services.operations.creation.preflight import (
     Networks,
     Room,
     Space,

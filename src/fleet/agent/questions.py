@@ -16,7 +16,7 @@ from fleet.measure.load_history import LoadHistory
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.questions import ANSWER_SECONDS, Message
-from fleet.services.operations.node_queries import LIMIT_MAX
+from fleet.services.operations.node.node_queries import LIMIT_MAX
 
 PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 SIZES_SECONDS: Final = ANSWER_SECONDS - 2
@@ -31,7 +31,7 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
     *,
     unblocker: Unblocker | None = None,
 ) -> Message:
-    """`services/operations/node_queries.py` asks the questions."""
+    """`services/operations/node/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
         return {}
     if "attach" in question and consoles is not None:
@@ -41,6 +41,8 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
     try:
         if "unblock" in question and unblocker is not None:
             return unblocker.answer(question)
+        if "end_guests" in question and unblocker is not None:
+            return unblocker.end_guests(question["end_guests"])
         if "leftovers" in question:
             return leftovers.answer(drivers(question["node"]), question)
         if "switch_signs" in question:

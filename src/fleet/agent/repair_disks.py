@@ -1,4 +1,4 @@
-"""Making a guest's data disks match the ledger again (`services/operations/repair_disks.py`)."""
+"""Making a guest's data disks match the ledger again (`services/operations/disks/repair_disks.py`)."""
 
 from fleet.agent import resize, safeguard, sleep
 from fleet.agent.attempt import OperationAttempt
@@ -7,7 +7,7 @@ from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.operation import WorkResult
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import move_disk, repair_disks
+from fleet.services.operations.disks import move_disk, repair_disks
 
 
 def request_if_needed(control: ControlPlane, guest: Guest, domain: Domain) -> bool:

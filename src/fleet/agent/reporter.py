@@ -30,7 +30,7 @@ from fleet.agent.sleep import POLL_SECONDS, IdleWatcher
 from fleet.backoff import Backoff, phase
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.errors import FleetError
-from fleet.services.operations.node_report import ReportAnswer
+from fleet.services.operations.node.node_report import ReportAnswer
 from fleet.telemetry import get_logger, logged_errors
 
 REPORT_SECONDS: Final = 60.0  # less than the time for which the API keeps an idle connection

@@ -1,4 +1,4 @@
-"""Booting a guest from a temporary disk (`services/operations/rescue.py`)."""
+"""Booting a guest from a temporary disk (`services/operations/power/rescue.py`)."""
 
 from functools import partial
 
@@ -6,7 +6,8 @@ from fleet.agent import end_rescue, hardware, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.operation import WorkResult
-from fleet.services.operations import disk_waits, rescue
+from fleet.services.operations.engine import disk_waits
+from fleet.services.operations.power import rescue
 
 
 def run(attempt: OperationAttempt) -> WorkResult:

@@ -14,12 +14,13 @@ from fleet.model.disks import Disk, with_root
 from fleet.model.domain import StopCause
 from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.operation import WorkResult
+from fleet.model.operation_params import ResizeParams
 from fleet.model.progress import ProgressReport
-from fleet.model.sizes import GuestSizes, Size
+from fleet.model.sizes import GuestSizes
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import resize
-from fleet.services.operations.hardware import Equipment
-from fleet.services.operations.resize import ResizeJob
+from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.changes import resize
+from fleet.services.operations.changes.resize import ResizeJob
 from fleet.telemetry import get_logger, logged_errors
 
 TRIES_MAX: Final = 4
@@ -39,7 +40,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if isinstance(job, WorkResult):
         return job
     # A rebuild of the ledger takes these from the domain.
-    if "custom_resources" in attempt.leased.params or attempt.leased.refits:
+    if ResizeParams.of(attempt.leased.params).custom_resources is not None or attempt.leased.refits:
         update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     try:
         problem = job.problem or _change_domain(attempt, job)
@@ -61,7 +62,7 @@ def _change_domain(attempt: OperationAttempt, job: ResizeJob) -> str | None:
     """Return the error if the resize has failed for good."""
     driver = attempt.driver
     uuid = attempt.instance_uuid
-    size = Size(**attempt.leased.params["size"])
+    size = ResizeParams.of(attempt.leased.params).size
     attempt.progress(ProgressReport("resizing"))
     attempt.fault("worker_before_hypervisor_resize")
     attempt.renew_lease()
@@ -88,6 +89,7 @@ def keep_restart(attempt: OperationAttempt, equipment: Equipment | None, wanted:
     sizes_gb = {disk.name: disk.size_gb for disk in domain.disks}
     grows = any(disk.size_gb > sizes_gb.get(disk.name, disk.size_gb) for disk in wanted)
     if domain.stopped_by == StopCause.HOST:
+        hardware.renew_networks(attempt)
         hardware.start(attempt, equipment)
     elif domain.stopped_by == StopCause.CRASHED and domain.restarts and grows:
         # Starting it here would bypass the delay and the limit of its restarts.

@@ -10,10 +10,10 @@ from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, refused
-from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, WorkResult
+from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.model.progress import never
-from fleet.services.operations import restore
-from fleet.services.operations.held_operation import Definition
+from fleet.services.operations.engine.definition import Definition
+from fleet.services.operations.snapshots import restore
 from fleet.storage.incoming import IncomingFile
 from fleet.telemetry import get_logger, logged_errors
 
@@ -35,7 +35,7 @@ def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkRe
         has_domain = safeguard.require_current(attempt)
         spec = job.definition.require()
         safeguard.require_sole_user(attempt, spec.pools, has_domain=has_domain)
-        if ONLY_DISKS in attempt.leased.params and not job.is_partial:
+        if attempt.leased.only_disks is not None and not job.is_partial:
             raise refused("a control host cannot restore single disks; upgrade all control hosts")
         source = _source(attempt, job.definition, partial(_mark_replacing, attempt))
         if not is_in_doubt:
@@ -60,12 +60,12 @@ def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkRe
 
 def _require_added_disks_absent(attempt: OperationAttempt, source: DiskSource) -> None:
     """A restored ledger can lack a disk of the domain. The restore would overwrite it, and announce it as added."""
-    before = attempt.leased.params.get(DISKS_BEFORE)
+    before = attempt.leased.disks_before
     if before is None:
         return
     domain = attempt.domain()
     for disk in domain.data_disks if domain else ():
-        if disk.name in source.disks and disk.name not in before["sizes_gb"]:
+        if disk.name in source.disks and disk.name not in before.sizes_gb:
             raise refused(f"the domain has a disk {disk.name} that the ledger lacks; see `fleet ctl audit-domains`")
 
 
@@ -90,7 +90,7 @@ def _source(attempt: OperationAttempt, definition: Definition, prove_lease: Call
     """Until `prove_lease` has returned, the driver has changed nothing."""
     snapshot = definition.snapshot
     assert snapshot is not None
-    chosen = snapshot.chosen(attempt.leased.params.get(ONLY_DISKS))
+    chosen = snapshot.chosen(attempt.leased.only_disks)
     contents = {disk.name: snapshot.disk_contents[disk.name] for disk in chosen}
 
     def pieces_of(disk_name: str) -> Iterator[bytes]:

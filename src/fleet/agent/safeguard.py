@@ -1,10 +1,11 @@
 """What a worker checks before it removes or replaces a disk. The ledger may have been restored from a backup.
 
-| witness                      | the worker asks `services/recovery/safeguard.py` if               |
+| witness                      | the worker asks `services/audit/safeguard.py` if               |
 |------------------------------|-------------------------------------------------------------------|
 | the domain's record          | it has a later revision than the ledger, or is protected          |
 | markers in a shared folder   | another node has marked the folder, or this node lacks the domain |
 | the domains of other nodes   | a delete finds no domain, a create is late, or it evacuates       |
+|                              | a guest starts because its host has booted                        |
 | QEMU's lock, or a watcher    | never: the driver refuses by itself                               |
 
 Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
@@ -18,7 +19,7 @@ from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
 from fleet.model.newer_record import is_later
 from fleet.model.operation import WorkResult
-from fleet.services.recovery import safeguard
+from fleet.services.audit import safeguard
 
 
 class WorkStopped(Exception):
@@ -66,6 +67,11 @@ def require_lost(attempt: OperationAttempt) -> None:
     """Stop the evacuation of a guest that runs. No lock shows that if it has moved to local disks."""
     if attempt.leased.revision is not None:
         _stop_if(attempt.call(safeguard.check_evacuation))
+
+
+def require_only_copy(attempt: OperationAttempt) -> None:
+    """Stop the start of a guest that has gone to another node while this host was off."""
+    _stop_if(attempt.call(safeguard.check_boot))
 
 
 def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Collection[str]) -> list[str]:

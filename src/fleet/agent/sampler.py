@@ -24,14 +24,23 @@ from fleet.measure.simulated_node import read_nodes
 from fleet.model import custom_resources, recovery_pace, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.node_token import expiry_us
-from fleet.model.sample import GOOD_PROBES_TO_RECOVER, STORAGE_OFFLINE, SampleIn
+from fleet.model.sample import (
+    BORROWS_DISKS,
+    GOOD_PROBES_TO_RECOVER,
+    NETWORK_PROBLEM,
+    STORAGE_OFFLINE,
+    UNDELETABLE_POOLS,
+    SampleIn,
+)
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
+from fleet.storage.footprints import GUEST_FOLDER, has_undeletable
 from fleet.storage.mounted_folder import MountedFolder
 from fleet.storage.write_probe import write_and_read_back
 from fleet.telemetry import get_logger
@@ -69,6 +78,10 @@ class RealNode:
     token_file: Path | None = None
     read_counts: Callable[[], Mapping[str, int]] = dict  # its custom resources
     read_pools: Callable[[], Mapping[str, PoolSample]] = dict  # must not block
+    read_network_problem: Callable[[], str | None] = lambda: None
+    read_offline_networks: Callable[[], Sequence[str]] = tuple
+    read_host_health: Callable[[], Mapping[str, Any]] = dict
+    borrows_disks: bool = False
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -76,6 +89,9 @@ class RealNode:
         self._storage = MountedFolder(self.paths.instances, shared_as=self.paths.storage, notes=self.paths.blobs)
         self._storage_problem: str | None = None  # why it is offline
         self._scan_limit = TimeLimit(SCAN_SECONDS)
+        self._listing_limit = TimeLimit(TURN_SECONDS)
+        self._guest_folders: set[str] = set()
+        self._folder_removals = 0
         self._history = LoadHistory(self.paths.blobs, self.name)
         self._history_limit = TimeLimit(PROBE_TIMEOUT_SECONDS)
         self._probes = {
@@ -100,6 +116,7 @@ class RealNode:
             self._storage.require_online()  # the last probe can be some seconds old
         except StorageOffline as offline:
             self._storage_problem = str(offline)
+        host_health = self.read_host_health()  # just before the moment that dates the sample
         sample = measure(
             self.machine,
             self.hypervisor,
@@ -114,6 +131,9 @@ class RealNode:
             hardware=self.hardware,
         )
         self._previous = sample
+        sample.metrics |= host_health
+        if self.borrows_disks:
+            sample.metrics[BORROWS_DISKS] = True
         if self.load:
             with sample.collector("node_load"):
                 self.load.add_to(sample, self.hardware.withdrawn if self.hardware else ())
@@ -129,6 +149,12 @@ class RealNode:
             sample.metrics[custom_resources.METRIC] = dict(self._counts)
         with sample.collector(storage_pools.METRIC):
             sample.pools = self.read_pools()
+        if self.is_hypervisor and (pools := self._pools_with_undeletable(sample)):
+            sample.metrics[UNDELETABLE_POOLS] = ",".join(pools)
+        with sample.collector(NETWORK_PROBLEM):
+            if problem := self.read_network_problem():
+                sample.metrics[NETWORK_PROBLEM] = problem
+                sample.offline_networks = self.read_offline_networks()
         with sample.collector("certificates"):
             if (expiry := earliest_expiry(self.certificates)) is not None:
                 sample.metrics["certificate_expiry"] = expiry
@@ -144,14 +170,47 @@ class RealNode:
             _log.warning("gpus.contradicted", node=name, reason=reason, holds="what the file declares")
         return sample
 
+    def _pools_with_undeletable(self, sample: NodeSample) -> list[str]:
+        pools = [name for name, pool in sample.pools.items() if pool.has_undeletable]
+        if "disk" not in sample.failed:  # a storage that hangs must not delay the sample once more
+            with sample.collector(UNDELETABLE_POOLS):
+                if self._on_storage(partial(has_undeletable, self.paths.instances)):
+                    pools.append(DEFAULT_POOL)
+        return pools
+
     def fingerprint(self, name: str) -> object:
         """Return a value whose change calls for a new sample."""
         self._probe_if_due()
-        health = (self._probed_at if self._rounds_to_report > 0 else None, self._storage_problem)
+        health = (self._probed_at if self._rounds_to_report > 0 else None, self._storage_problem, self._poll_network())
         if not self.is_hypervisor:
             return health
-        pools = {name: (pool.offline, pool.is_full, pool.total_gb) for name, pool in self.read_pools().items()}
-        return health, pools, self.gpus and self.gpus.units(), _domain_set(self.hypervisor), self._poll_hardware()
+        pools = {
+            name: (pool.offline, pool.is_full, pool.is_nearly_full, pool.total_gb)
+            for name, pool in self.read_pools().items()
+        }
+        guests = (_domain_set(self.hypervisor), self._poll_removed_folders())
+        return health, pools, self.gpus and self.gpus.units(), guests, self._poll_hardware()
+
+    def _poll_network(self) -> str | None:
+        """Publish the end of a problem at once, so that a short loss of the carrier causes no message."""
+        if self._previous is not None and NETWORK_PROBLEM in self._previous.metrics:
+            with suppress(OSError, ValueError):  # the next sample carries the reason
+                return self.read_network_problem()
+        return None
+
+    def _poll_removed_folders(self) -> int:
+        """Return a number that grows when a guest's local folder goes.
+
+        A migration's source loses the domain before the folder. A sample in between counts that disk as foreign use.
+        """
+        if self.paths.storage or self._storage_problem:
+            return self._folder_removals
+        with suppress(OSError):  # the probes report a disk that fails or hangs
+            paths = self._listing_limit.run(lambda: list(Path(self.paths.instances).iterdir()))
+            folders = {path.name for path in paths if path.match(GUEST_FOLDER)}
+            self._folder_removals += len(self._guest_folders - folders)
+            self._guest_folders = folders
+        return self._folder_removals
 
     def _poll_hardware(self) -> frozenset[tuple[str, str]] | None:
         """Keep the dedicated load current. While a guest is on the dedicated set, return the CPUs of all guests."""
@@ -342,6 +401,7 @@ class Resources:
                 sample=row,
                 guest_memory=memory,
                 hardware_problems=tuple(sample.hardware_problems),
+                offline_networks=tuple(sample.offline_networks),
                 **sample_calls.pool_fields(sample.pools),
                 guest_loads={uuid: list(load) for uuid, load in sample.guest_loads.items()},
             )

@@ -17,8 +17,9 @@ from fleet.model.idleness import AwakeInstance, IdleTimer
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.services.operations import disk_waits, sleep
-from fleet.services.operations.hardware import Equipment
+from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.engine import disk_waits
+from fleet.services.operations.power import sleep
 from fleet.telemetry import get_logger, logged_errors
 
 POLL_SECONDS: Final = 5.0

@@ -16,8 +16,8 @@ from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_can
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.services.operations import snapshot
-from fleet.services.operations.snapshot_transfers import PIECE_BYTES
+from fleet.services.operations.snapshots import snapshot
+from fleet.services.operations.snapshots.snapshot_transfers import PIECE_BYTES
 from fleet.telemetry import get_logger, logged_errors
 
 ROOM_STEP_BYTES: Final = 2**30  # others fill the store too, so its answer is trusted only for this much

@@ -11,8 +11,8 @@ from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
 from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope
-from fleet.services.operations.held_operation import Lease
-from fleet.services.operations.snapshot_transfers import LeasedUpload, open_download
+from fleet.services.operations.engine.held_operation import Lease
+from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download
 
 
 class StoreAccess(Protocol):

@@ -21,7 +21,7 @@ from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.newer_record import is_later
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import guests
+from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors
 
 WRITES_MAX: Final = 5

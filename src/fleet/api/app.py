@@ -20,10 +20,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import allocator, openapi, problems
 from fleet.api.batcher import Batcher
+from fleet.api.certificate import ServedCertificate
 from fleet.api.lane_threads import LaneThreads
 from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
-from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
     attach,
@@ -49,6 +49,7 @@ from fleet.api.routers import (
     networks,
     node_calls,
     nodes,
+    notifications,
     operations,
     page,
     placements,
@@ -66,12 +67,13 @@ from fleet.api.routers import (
 from fleet.api.shakenfist import entry as shakenfist
 from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.api.tenant_view import TenantView
+from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
+from fleet.services.conditions import of_servers
 from fleet.services.images.mirror import Mirror
-from fleet.services.monitoring import expiring
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from fleet.services.monitoring.status.report import StatusReader
@@ -113,6 +115,7 @@ _ROUTERS: Final = (
     backtests,
     spawns,
     status,
+    notifications,
     storage_pools,
     leftovers,
     attach,
@@ -126,7 +129,7 @@ def create_app(
     context: Context,
     authenticator: Authenticator,
     node_database: Database | None = None,
-    certificate_expiry: int | None = None,
+    certificate: ServedCertificate | None = None,
 ) -> FastAPI:
     """`node_database` has connections that only the calls of nodes use."""
     app = application(context.version)
@@ -136,13 +139,18 @@ def create_app(
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.lane_threads = LaneThreads()
     app.state.batcher = Batcher(context)
-    app.state.gauges = Gauges(context.database)
-    app.state.replication = ReplicationGauges(context.database)
-    app.state.certificate_expiry = certificate_expiry
-    app.state.status_reader = StatusReader(context, expiring.of_api(context.settings.node_name, certificate_expiry))
-    app.state.explain_quota = ExplainQuota()
-    app.state.whole_list_quota = ExplainQuota("whole lists")
-    app.state.group_quota = ExplainQuota("groups that were refused", threads=2, counts_only_refusals=True)
+    replication = ReplicationGauges(context.database)
+    app.state.replication = replication
+    app.state.gauges = Gauges(
+        context.database,
+        context.settings.metrics_guests_max,
+        find_unstored=lambda: of_servers.stalls(replication.states()),
+    )
+    app.state.certificate_expiry = certificate.expiry if certificate else lambda: None
+    app.state.status_reader = StatusReader(context, app.state.certificate_expiry)
+    app.state.explain_throttle = CpuThrottle()
+    app.state.whole_list_throttle = CpuThrottle("whole lists")
+    app.state.group_throttle = CpuThrottle("groups that were refused", threads=2, counts_only_refusals=True)
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
     return app

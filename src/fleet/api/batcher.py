@@ -8,9 +8,9 @@ from anyio.to_thread import run_sync
 
 from fleet.ledger.capacity.admission import can_share
 from fleet.services.base.context import Context
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.create_batch import Result, WaitingCreate, create_batch
-from fleet.services.operations.new_instance import Created
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.creation.create_batch import Result, WaitingCreate, create_batch
+from fleet.services.operations.creation.new_instance import Created
 from fleet.services.scheduling.place import Refusal
 
 BATCH_MAX: Final = 64

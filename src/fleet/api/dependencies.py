@@ -18,10 +18,10 @@ from starlette.requests import HTTPConnection
 
 from fleet.api import read_only
 from fleet.ledger.records import instances
-from fleet.model.errors import AmbiguousName, Forbidden, NoSuch, Unauthenticated
+from fleet.model.errors import AmbiguousName, DeletedInstance, Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
-from fleet.model.spelling import nearest
+from fleet.model.spelling import nearest_but_siblings
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
@@ -182,8 +182,11 @@ def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namesp
         ctx, "instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference)
     )
     if not same:
+        deleted = instances.listing(db, scope, 1, name=reference, state="deleted")
+        if deleted:
+            raise DeletedInstance(deleted[0].uuid)
         names = instances.names(db, scope, NAMES_COMPARED_MAX)
-        raise NoSuch("instance", nearest=nearest(reference, names))
+        raise NoSuch("instance", nearest=nearest_but_siblings(reference, names))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]
         raise AmbiguousName(f"several instances have the name {reference}: a uuid is needed", instances=listed)

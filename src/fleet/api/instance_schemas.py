@@ -1,5 +1,6 @@
 """The bodies, queries and answers of `/instances`."""
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 from uuid import UUID
 
@@ -9,9 +10,10 @@ from fleet.api.hardware_schemas import InstanceHardware, instance_hardware
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
 from fleet.api.schemas import NullIfEmpty, ResponseModel, ShownState, Timestamp, source
-from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
+from fleet.ledger.records.instance_queries.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
+from fleet.model.broken_host import Lack
 from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
@@ -48,6 +50,8 @@ class InterfaceAnswer(ResponseModel):
     network: str
     mac: str
     addresses: list[str] = Field(description="Automatic and named ones, each with the length of its prefix")
+    gateways: list[str] = Field(description="Named, or those of its cluster network at the guest's last start")
+    dns: list[str] = Field(description="Like `gateways`")
     automatic: bool = Field(description="The first address comes from the range of a cluster network")
     filtered: bool = Field(description="The guest can send only from `mac`, `addresses` and `floating`")
     floating: list[str]
@@ -85,6 +89,8 @@ class InstanceAnswer(ResponseModel):
     panicked: bool = Field(description="Its kernel has panicked, and the guest has not rebooted since")
     node: str | None
     node_missing: bool = Field(description="Its node has stopped reporting, so `state` is only the last known one")
+    offline_pools: list[str] = Field(description="Those of its pools that its node has lost; a running guest hangs")
+    offline_networks: list[str] = Field(description="Those of its networks that have no carrier on its node")
     cpus: int
     memory_mb: int
     disk_gb: int = Field(description="The root disk")
@@ -150,6 +156,12 @@ class InstanceAnswer(ResponseModel):
     waiting: WaitingAnswer | None = Field(description="null unless the state is `pending`")
     created_at: Timestamp
     updated_at: Timestamp
+    actions: dict[str, str | None] = Field(
+        {},
+        exclude_if=lambda actions: not actions,
+        description="Only in `GET /instances/{uuid}`. For each action, such as `start`: null if the instance accepts "
+        "it now, or else the reason. Capacity, rights and arguments are not judged",
+    )
 
 
 class UpdatedAnswer(InstanceAnswer):
@@ -250,7 +262,7 @@ class MigrationPreview(ResponseModel, json_schema_serialization_defaults_require
     )
 
 
-def instance_answer(view: InstanceView, held: Assignment | None = None) -> InstanceAnswer:
+def instance_answer(view: InstanceView, held: Assignment | None = None, lacks: Sequence[Lack] = ()) -> InstanceAnswer:
     metadata = dict(view.request.get("metadata") or {})
     if (affinity := affinity_of(view.request)) is not None:
         metadata["affinity"] = affinity
@@ -266,6 +278,8 @@ def instance_answer(view: InstanceView, held: Assignment | None = None) -> Insta
         metadata=metadata,
         affinity=affinity,
         hardware=instance_hardware(held) if held else None,
+        offline_pools=[lack.name for lack in lacks if lack.kind == "pool"],
+        offline_networks=[lack.name for lack in lacks if lack.kind == "network"],
     )
 
 

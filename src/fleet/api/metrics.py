@@ -22,7 +22,9 @@ from fleet.services.monitoring.replication_metrics import ReplicationGauges
 LEDGER_UP = "fleet_ledger_up"
 LEDGER_UP_MEANING = "Whether the ledger's database answered the scrape."
 CERTIFICATE_EXPIRY = "fleet_api_certificate_expiry_timestamp_seconds"
-CERTIFICATE_EXPIRY_MEANING = "First expiry in the chain that sf-api loaded at its start; absent without TLS."
+CERTIFICATE_EXPIRY_MEANING = (
+    "First expiry in the chain that sf-api serves, or the end of its stock; absent without TLS."
+)
 REQUEST_SECONDS = Histogram(
     "fleet_http_request_seconds",
     "Response time, by method, path template and status.",

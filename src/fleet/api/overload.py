@@ -26,7 +26,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api.dependencies import TOKEN_CHARACTERS_MAX, client_address
 from fleet.api.problems import problem
-from fleet.api.quotas import LimitPerKey
+from fleet.api.throttles import LimitPerKey
 from fleet.names import SYSTEM
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX, signed_claims
 from fleet.telemetry import get_logger

@@ -122,6 +122,7 @@ class Problem(BaseModel, extra="allow", defer_build=True):
     errors: list[FieldProblem] | None = None
     missing: str | None = Field(None, description="With `not_found`: the kind of object, such as `namespace`")
     nearest: list[str] | None = Field(None, description="With an unknown name: similar ones; `detail` ends with them")
+    deleted_uuid: str | None = Field(None, description="With an unknown name: the deleted instance that had it last")
     budget: str | None = Field(None, description="With `rate_limited` after failed authentications: which limit")
     read_only: bool | None = Field(None, description="With `forbidden`: true if a read-only key is the reason")
     remedies: list[RemedyAnswer] | None = None

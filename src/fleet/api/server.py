@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import socket
-import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +13,7 @@ import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import fleet
+from fleet.api.certificate import ServedCertificate
 from fleet.api.open_files import OpenFilesWatch
 from fleet.api.problems import problem
 from fleet.api.protocol import BoundedProtocol
@@ -67,7 +67,7 @@ def _websocket_protocol(**arguments: Any) -> asyncio.Protocol:
 class ApiServer(uvicorn.Server):
     """Serves until SIGTERM or SIGINT, or until `heartbeat`, called from the event loop each second, returns False."""
 
-    def __init__(self, app: ASGIApp, heartbeat: Callable[[], bool], tls: ssl.SSLContext | None) -> None:
+    def __init__(self, app: ASGIApp, heartbeat: Callable[[], bool], certificate: ServedCertificate | None) -> None:
         logging.getLogger("uvicorn.error").setLevel(logging.WARNING)  # the daemon logs start and stop itself
         config = uvicorn.Config(
             app,
@@ -83,12 +83,13 @@ class ApiServer(uvicorn.Server):
             ws_ping_interval=PING_SECONDS,
             ws_ping_timeout=PING_TIMEOUT_SECONDS,
             ws_per_message_deflate=False,
-            ssl_context_factory=(lambda *_: tls) if tls else None,
+            ssl_context_factory=(lambda *_: certificate.context) if certificate else None,
             backlog=BACKLOG,
             timeout_keep_alive=KEEP_ALIVE_SECONDS,
             timeout_graceful_shutdown=GRACE_SECONDS,
         )
         super().__init__(config)
+        self._certificate = certificate
         self._heartbeat = heartbeat
         self._heartbeat_due = 0.0
         self._open_files = OpenFilesWatch()
@@ -111,13 +112,15 @@ class ApiServer(uvicorn.Server):
         now = time.monotonic()
         if now >= self._heartbeat_due:
             self._heartbeat_due = now + HEARTBEAT_SECONDS
+            if self._certificate:
+                self._certificate.refresh()
             if not self._heartbeat():
                 return True
         return await super().on_tick(counter)
 
 
 @contextmanager
-def startup_responder(host: str, port: int, tls: ssl.SSLContext | None) -> Iterator[None]:
+def startup_responder(host: str, port: int, certificate: ServedCertificate | None) -> Iterator[None]:
     """Answer `/healthz` while sf-api waits for its database, so that a supervisor does not kill it.
 
     No thread or socket is left afterwards, so it is safe to fork.
@@ -129,7 +132,7 @@ def startup_responder(host: str, port: int, tls: ssl.SSLContext | None) -> Itera
             waiting = problem("database_unavailable", "the service is waiting for its database; try again")
             await (alive if scope["path"] == "/healthz" else waiting)(scope, receive, send)
 
-    server = ApiServer(ShakenFistErrors(respond), lambda: True, tls)
+    server = ApiServer(ShakenFistErrors(respond), lambda: True, certificate)
     thread = threading.Thread(target=server.run, args=(listen(host, port, 1),), name="startup-responder")
     thread.start()
     try:

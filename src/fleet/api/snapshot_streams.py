@@ -13,7 +13,7 @@ from starlette.responses import Response, StreamingResponse
 from fleet.api.protocol import UPLOAD
 from fleet.model.input_errors import invalid
 from fleet.services.disk_snapshots.store import Upload
-from fleet.services.operations.snapshot_transfers import CHECK_SECONDS, PIECE_BYTES, Download
+from fleet.services.operations.snapshots.snapshot_transfers import CHECK_SECONDS, PIECE_BYTES, Download
 
 BINARY: Final = "application/octet-stream"
 FILE_CONTENT: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "binary"}}}}

@@ -7,6 +7,7 @@ from typing import Any, Final
 import typer
 
 from fleet.cli.sizes import INTEGER, InvalidValue
+from fleet.model.condition import MUTE_SECONDS_MAX
 
 AGE_SECONDS_MAX: Final = 100 * 366 * 86_400
 _UNITS: Final = {"weeks?|w": 604_800, "days?|d": 86_400, "hours?|h": 3600, "minutes?|min|m": 60, "seconds?|sec|s": 1}
@@ -34,6 +35,13 @@ def wait_time(text: str) -> int:
     seconds = seconds_of(text)
     if not 1 <= seconds <= 86_400:
         raise InvalidValue(f"{text} must be between 1s and 1d")
+    return seconds
+
+
+def mute_time(text: str) -> int:
+    seconds = seconds_of(text)
+    if not 1 <= seconds <= MUTE_SECONDS_MAX:
+        raise InvalidValue(f"{text} must be between 1s and {MUTE_SECONDS_MAX // 86_400}d")
     return seconds
 
 

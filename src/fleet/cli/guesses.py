@@ -43,8 +43,28 @@ OPTIONS: Final[Mapping[str, Sequence[str]]] = {
     "--status": ("--state",),
     "--zone": ("--region",),
 }
+# These stop a guest, destroy data, lock users out or waive a safeguard. A similar spelling shows no such intent.
+HARMFUL: Final = frozenset(
+    {
+        *("delete", "remove", "purge", "restore", "stop", "reboot", "rescue", "power", "evacuate", "fence", "unblock"),
+        *("cancel", "finish", "proceed", "rotate", "token", "load-backup", "rebuild-ledger", "prepare-rollback"),
+        *("--force", "--hard", "--yes", "--all", "--delete-disks", "--unprotect", "--reboot", "--stop-unmovable"),
+        *("--rebuild", "--restore", "--fenced", "--lost", "--reset", "--revoke", "--assume-current"),
+        *("--daemons-stopped", "--ignore-down-siblings"),
+    }
+)
+QUALIFIERS: Final = ("max", "min", "no", "not", "un")  # each makes another thing of an option
 
 
 def guess(word: str, known: Collection[str], synonyms: Mapping[str, Sequence[str]]) -> list[str]:
     meanings = [meaning for meaning in synonyms.get(word, ()) if meaning in known]
-    return meanings[:1] or nearest(word, known, SIMILARITY_MIN)
+    if meanings:  # `rm` asks for a delete as plainly as `delete` does
+        return meanings[:1]
+    similar = nearest(word, known, SIMILARITY_MIN)
+    return [name for name in similar if name not in HARMFUL and not _qualifies(word, name)]
+
+
+def _qualifies(word: str, name: str) -> bool:
+    """`--max-memory` is no misspelling of `--memory`."""
+    letters = word.replace("-", "")
+    return any(letters == qualifier + name.replace("-", "") for qualifier in QUALIFIERS)

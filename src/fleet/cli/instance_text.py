@@ -27,7 +27,7 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     shown: dict[str, Any] = {}
     for name, value in instance.items():
-        if name in {"pause_reason", "panicked", "node_missing"} or (
+        if name in {"pause_reason", "panicked", "node_missing", "offline_pools", "offline_networks"} or (
             name in {"unconfirmed_disks", "disk_move", "rescue", "disk_iops", "disk_rate_mb", "network_rate_mb"}
             and not value
         ):
@@ -50,6 +50,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown[name] = "\n".join(map(describe_disk, value))
         elif name == "rescue":
             shown[name] = f"image {value['image']}, on a temporary disk of {value['disk_gb']} GiB"
+        elif name == "actions":
+            shown[name] = ", ".join(action for action, refusal in value.items() if refusal is None)
         elif name == "hardware":
             shown |= describe_held(value) if value else {}
         elif name == "ssh_keys":

@@ -16,6 +16,7 @@ from uuid import UUID
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note
 from fleet.cli.question import agrees, has_terminal
+from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.client.routes import segment
 from fleet.model.labels import is_label
@@ -43,6 +44,10 @@ def resolve_instance(cli: CliContext, reference: str, *, question: str | None = 
         instance = cli.api.instances.find(name, namespace=namespace)
         if instance is None:
             problem = {"code": "not_found", "missing": "instance", "detail": f"no such instance: {reference}"}
+            deleted = cli.api.get_all("/instances", limit=1, name=name, namespace=namespace, state="deleted")
+            if deleted:
+                problem["deleted_uuid"] = deleted[0]["uuid"]
+                raise describe_refusal(problem, f"/instances/{segment(reference)}", None)
             raise CliRefusal(problem, hints=[f"List them: fleet instance list --namespace {namespace}"])
         return instance.uuid
     if cli.namespace != SYSTEM or _is_uuid(name):

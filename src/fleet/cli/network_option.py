@@ -23,6 +23,12 @@ def network_fields(networks: Any) -> dict[str, Any]:
     return {"networks": names, "fixed_addresses": fixed_addresses} if fixed_addresses else {"networks": names}
 
 
+def merged(present: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what an update names for an interface. A key that is left out stays, and an empty value clears a list."""
+    changes = {field: [] if value == [""] else value for field, value in given.items()}
+    return {field: value for field, value in {**present, **changes}.items() if value}
+
+
 def describe_fixed(fixed_addresses: Mapping[str, Mapping[str, Any]]) -> str:
     """Write the API's field as `--network` takes it."""
     texts = []
@@ -39,6 +45,8 @@ def describe_interface(interface: Mapping[str, Any]) -> str:
     parts = [
         *interface["addresses"],
         *floating,
+        *(f"gateway {address}" for address in interface.get("gateways", ())),  # compat(0.4.0): its API has neither
+        *(f"dns {address}" for address in interface.get("dns", ())),
         interface["mac"],
         "filtered" if interface["filtered"] else "unfiltered",
     ]

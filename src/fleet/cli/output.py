@@ -115,10 +115,10 @@ class Output:
         else:
             self.lines(",".join(map(plain, row)) for row in rows)
 
-    def text(self, text: str = "", *, style: str = "") -> None:
+    def text(self, text: str = "", *, style: str = "", hang: int = 2) -> None:
         """Print text in the human format only."""
         if self.is_human:
-            self._console.print("\n".join(wrap(self.reworded(text), self.width)), style=style or None)
+            self._console.print("\n".join(wrap(self.reworded(text), self.width, hang=hang)), style=style or None)
 
     def lines(self, lines: Iterable[str]) -> None:
         for line in lines:

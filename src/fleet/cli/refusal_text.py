@@ -74,7 +74,11 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     suggested = did_you_mean(document.get("nearest") or ())
     message = str(document.get("detail") or "").removesuffix(suggested)  # it must follow the name that is added here
     hints: list[str] = []
-    if code == "not_found":
+    if "deleted_uuid" in document:
+        uuid = document["deleted_uuid"]
+        message = f"instance {names.get('instance', uuid)} was deleted"
+        hints = [f"Its history: fleet instance events {uuid}", f"Its snapshots: fleet snapshot list --instance {uuid}"]
+    elif code == "not_found":
         if isinstance(body, Mapping) and body.get("namespace"):
             names.setdefault("namespace", body["namespace"])
         message, hints = _not_found(message, document.get("missing", ""), names)

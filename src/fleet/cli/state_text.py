@@ -24,6 +24,8 @@ def describe_state(instance: Mapping[str, Any]) -> str:
         marks.append("rescue ends" if instance["rescue"]["is_over"] else "rescue")
     if instance.get("node_missing"):
         marks.append("node missing")
+    marks += [f"pool {name} offline" for name in instance.get("offline_pools") or ()]
+    marks += [f"network {name} offline" for name in instance.get("offline_networks") or ()]
     return f"{instance['state']} ({', '.join(marks)})" if marks else str(instance["state"])
 
 
@@ -31,6 +33,12 @@ def state_advice(instance: Mapping[str, Any]) -> str | None:
     """Say why the user cannot log in although the state or the addresses suggest it."""
     if instance.get("node_missing"):
         return "Its node has stopped reporting. The state is the last known one, and commands wait for the node."
+    if instance.get("offline_pools"):
+        return (
+            f"Its node has lost pool {', '.join(instance['offline_pools'])}, so the guest cannot use its disks there."
+        )
+    if instance.get("offline_networks"):
+        return f"Network {', '.join(instance['offline_networks'])} has no carrier on its node."
     if instance.get("pause_reason"):
         advice = PAUSE_ADVICE.get(instance["pause_reason"], "Resume it: {start}")
         full_name = qualified(instance["namespace"], instance["name"])

@@ -77,8 +77,12 @@ class Client(Session):
         return Claims(self)
 
     def status(self) -> Status:
-        """Return whether the fleet could lose any one host now. Admin only."""
+        """Return the conditions, and whether the fleet could lose any one host now. Admin only."""
         return Status.of(self.get("/status"))
+
+    def mute(self, condition_id: str, seconds: int) -> None:
+        """Send no message about a condition for that long; 0 ends the mute. Admin only."""
+        self.request("POST", "/notifications/mute", {"condition": condition_id, "seconds": seconds})
 
     def new_disks_pool(self) -> str:
         """Return the pool of new disks that name none. compat(0.3.0): its API marks no pool."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Any, TypedDict, Unpack
 
 from fleet.client.errors import NotFound
@@ -12,12 +12,19 @@ from fleet.client.session import Session
 
 
 class NetworkSettings(TypedDict, total=False):
-    """`range` is `FIRST-LAST`. None or an empty list removes a setting; without `namespaces`, all can join."""
+    """`range` is `FIRST-LAST`. None or an empty list removes a setting; without `namespaces`, all can join.
+
+    The second subnet is of the other IP version. `exclude` has addresses and ranges.
+    """
 
     subnet: str | None
     gateway: str | None
     dns: list[str]
     range: str | None
+    second_subnet: str | None
+    second_gateway: str | None
+    second_range: str | None
+    exclude: list[str]
     namespaces: list[str]
     filter: bool
 
@@ -81,7 +88,7 @@ def meaning_of(setting: str, value: Any) -> Any:
     if not value:
         return None
     with suppress(ValueError):
-        match setting:
+        match setting.removeprefix("second_"):
             case "subnet":
                 return ip_network(value)
             case "gateway":
@@ -89,10 +96,17 @@ def meaning_of(setting: str, value: Any) -> Any:
             case "dns":
                 return list(dict.fromkeys(map(ip_address, value)))
             case "range":
-                return [ip_address(end.strip()) for end in value.split("-")]
+                return _ends(value)
+            case "exclude":
+                return set(map(_ends, value))
             case "namespaces":
                 return set(value)
     return value
+
+
+def _ends(span: str) -> tuple[IPv4Address | IPv6Address, ...]:
+    """A single address has one end."""
+    return tuple(dict.fromkeys(ip_address(end.strip()) for end in span.split("-")))
 
 
 def _path(name: str) -> str:

@@ -72,6 +72,8 @@ class Instance(Record):
     panicked: bool
     node: str | None
     node_missing: bool
+    offline_pools: list[str]
+    offline_networks: list[str]
     cpus: int
     memory_mb: int
     disk_gb: int
@@ -128,6 +130,7 @@ class Instance(Record):
     waiting: Waiting | None
     created_at: datetime
     updated_at: datetime
+    actions: dict[str, str | None] = field(default_factory=dict)  # only from `get`; None: accepted, or the reason
 
     @property
     def given_addresses(self) -> list[str]:
@@ -180,7 +183,7 @@ class Explanation(Record):
 
     @property
     def fits(self) -> bool:
-        """Whether a node has room, the namespace's claim allows it, and a guest that is to migrate can move."""
+        """Whether a node has room, the namespace's claim allows it, and the instance accepts the move or resize."""
         return not (self.code or self.charged_to.get("refuses") or self.raw.get("obstacle"))
 
 
@@ -194,6 +197,10 @@ class Network(Record):
     gateway: str | None
     dns: list[str]
     range: str | None
+    second_subnet: str | None = None
+    second_gateway: str | None = None
+    second_range: str | None = None
+    exclude: list[str] = field(default_factory=list)
     namespaces: list[str]
     filter: bool
     addresses_total: int | None
@@ -286,6 +293,7 @@ class Image(Record):
     initrd_url: str | None
     has_copy: bool | None
     created_at: datetime
+    warnings: list[str] = field(default_factory=list, compare=False)  # only from `add`
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -361,6 +369,7 @@ class Node(Record):
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None
     ranks_last_until: datetime | None
+    return_state: str | None = None
     pressed_for: list[str]
     registered_at: datetime
     sample_at: datetime | None
@@ -578,7 +587,23 @@ class Expiries(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Condition(Record):
+    id: str
+    kind: str
+    severity: str
+    object_type: str
+    object: str
+    started_at: datetime | None
+    sentence: str
+    next_step: str
+    is_planned: bool
+    muted_until: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Status(Record):
+    conditions: list[Condition] | None = None  # compat(0.4.0): None from its API, which does not know them
+    unknown: list[str] = field(default_factory=list)
     can_lose_host: bool
     checks: list[StatusCheck]
     expiring: Expiries

@@ -72,6 +72,8 @@ class DomainSpec(HasRecord):
     networks: tuple[str, ...] = ()  # empty: the node's first network
     interfaces: tuple[Interface, ...] = ()  # one for each network; empty: version 1 of `model/interfaces.py`
     gateway_routes: bool = False  # whether its seed may be of version 3
+    portable_seed: bool = False  # whether it may be of version 5
+    new_machine_id: bool = False  # it is a clone, whose seed replaces the /etc/machine-id of its original
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     seed_utc_offset_seconds: int | None = None  # of the dates in its seed; compat(0.3.0): None is the node's own zone
     machine: str = ""  # a versioned machine type; empty: the node's newest
@@ -196,6 +198,7 @@ class Abilities:
     user_networks: tuple[str, ...] = ()
     closed_networks: tuple[str, ...] = ()
     absent_default: tuple[str, ...] = ()  # the default network, while it is down
+    same_bridge: tuple[str, ...] = ()  # as in `Offer`
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     features: tuple[str, ...] = ()  # values of `Feature`
@@ -372,7 +375,7 @@ class Hypervisor(Protocol):
         """Read the domain's size now and after its next start."""
 
     def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
-        """Read each disk's GiB, by uuid and name. A data disk without a file has 0; an unreadable one is left out."""
+        """Read each disk's GiB, by uuid and name. A disk without a file has 0; an unreadable one is left out."""
         return {}
 
     def some_disk_sizes(

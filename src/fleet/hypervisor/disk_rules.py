@@ -21,10 +21,10 @@ def lacks_disk(name: str) -> HypervisorError:
     return unfit_request(f"disk {name} may hold data, but the running guest lacks it; stop the guest first")
 
 
-def lacks_file(name: str) -> HypervisorError:
+def lacks_file(name: str, way_back: str = "put it back") -> HypervisorError:
     other_way = "restore a snapshot" if name == ROOT else "remove the disk"
-    return refused(f"the file of disk {name} is missing; put it back, or {other_way}")
+    return refused(f"the file of disk {name} is missing; {way_back}, or {other_way}")
 
 
 def spare_in_use(name: str, pool: str) -> HypervisorError:
-    return refused(f"the guest may need its disk {name} in pool {pool}, so that copy stays")
+    return HypervisorError(Fault.DISK_IN_USE, f"the guest may need its disk {name} in pool {pool}, so that copy stays")

@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import admission, charges, group_admission, moves, refusal, release, resize_charge
+from fleet.ledger.capacity import admission, charges, companion_admission, moves, refusal, release, resize_charge
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import (
     LOCK_WAIT_TIMEOUT,
@@ -38,7 +38,9 @@ from fleet.ledger.plan import (
     SettleMove,
     Written,
 )
-from fleet.ledger.records import idempotency, operations, tasks
+from fleet.ledger.records import operations
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.task_state import tasks
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.telemetry import get_logger
 
@@ -65,14 +67,14 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
     ]
 
 
-def apply_group(db: Database, plans: Sequence[Plan], task_changes: Sequence[tasks.TaskChange] = ()) -> bool:
-    """Write all of these reservations with their operations, or none (`capacity/group_admission.py`)."""
+def apply_companions(db: Database, plans: Sequence[Plan], task_changes: Sequence[tasks.TaskChange] = ()) -> bool:
+    """Write all of these reservations with their operations, or none (`capacity/companion_admission.py`)."""
     last = plans[-1]
     operation = last.operation
     assert operation is not None
 
     def work(conn: Connection) -> bool:
-        group_admission.reserve(conn, plans)
+        companion_admission.reserve(conn, plans)
         for change in task_changes:
             if not tasks.save_moves(conn, change.task, change.moves):
                 raise Rollback(Outdated("task"))

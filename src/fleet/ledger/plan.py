@@ -7,13 +7,13 @@ from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import Any, ClassVar, Self
 
-from fleet.ledger.records.decisions import DecisionRow
-from fleet.ledger.records.disk_snapshots import DiskSnapshotChange
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationUpdate
-from fleet.ledger.records.tasks import TaskChange
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots.disk_snapshots import DiskSnapshotChange
+from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model.admission import NOTHING, AdmissionOutcome, Stage
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
@@ -154,6 +154,13 @@ class ReserveCharge(Growth):
     @property
     def meets_quota(self) -> bool:
         return self.is_resize
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LastResortCharge(ReserveCharge):
+    """Reserves a node that fleet keeps cordoned, because it has failed twice (`model/node_return.py`)."""
+
+    schedulings: ClassVar[tuple[str, ...]] = ("enabled", "cordoned")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

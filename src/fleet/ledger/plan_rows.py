@@ -4,7 +4,11 @@ from collections.abc import Mapping, Sequence
 
 from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
-from fleet.ledger.records import decisions, disk_snapshots, events, instances, namespaces, operations, tasks
+from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.history import decisions
+from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import NetworksChanged
 
 _JOINERS = "namespaces whose instances join networks without a record"

@@ -3,7 +3,7 @@
 | lock                                   | excludes                                                   |
 |----------------------------------------|------------------------------------------------------------|
 | its node                               | arrivals and other updates there, and a change of labels   |
-| the groups that affected rules look at | the same on those nodes                                    |
+| the topologies of the affected rules   | the same on those nodes                                    |
 | its namespace, shared, for a rename    | a create with `unique_name`                                |
 | the networks that it joins             | a change of their records, and other joins                 |
 | its charges                            | the start of a move, which then finds the new revision     |
@@ -21,23 +21,29 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
-from fleet.ledger.networks import interface_changes
+from fleet.ledger.db.statements import NOW, Batch, Record, Source, Sql, to_json
+from fleet.ledger.networks import addresses, allocation, former_addresses, interface_changes, records, reliance
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
-from fleet.ledger.records import addresses, events, instances, namespaces, operations, snapshot_schedules, watches
+from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.admission import Busy, Charge
 from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import Conflict, NoSuch
+from fleet.model.inheritance import with_present_settings
 from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate
+from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
 from fleet.model.network_access import reported_network
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
+from fleet.model.operation_params import EvacuationParams
 from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
 from fleet.model.stored_request import StoredRequest, without_fields
@@ -46,6 +52,7 @@ from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
 FORCED = "instance updated against its own constraints"
+SETTINGS_RENEWED = "instance got the present settings of its networks"
 RECORD_TAKEN = "record taken from the domain"
 
 LOCK = Sql("SELECT revision FROM instances WHERE uuid = :uuid {for_update}")
@@ -59,6 +66,10 @@ RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generati
 WORKERS = Sql("SELECT worker FROM nodes WHERE id IN :nodes AND worker IS NOT NULL")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
+# Not the present time: nobody has asked for this, so it must not overtake a record that a restored ledger has lost.
+SET_REQUEST = Sql(
+    "UPDATE instances SET request = :request, revision = revision + 1, updated_at = {now} WHERE uuid = :uuid"
+)
 MARK_UNLISTED = Sql("UPDATE instances SET addresses_listed = 'no' WHERE uuid = :uuid")
 CHANGED_SINCE = Sql(f"""
     SELECT JSON_EXTRACT(payload, '$.changed') FROM events
@@ -152,6 +163,43 @@ def update(
         return outcome
 
 
+def follow_networks(db: Database, instance: InstanceView) -> InstanceView | None:
+    """Give a guest that is about to boot the present gateways and DNS servers. None: nothing has changed."""
+    uuid = instance.uuid
+
+    def work(conn: Connection) -> InstanceView | None:
+        node_ids = _lock_nodes(conn, uuid)
+        allocation.LOCK.all(conn, names=list(instance.request["interfaces"]))
+        before, _ = _lock_instance(conn, uuid, node_ids)
+        request = _with_present_settings(conn, before.request)
+        if request == before.request:
+            return None
+        SET_REQUEST.run(conn, uuid=uuid, request=to_json(request))
+        RAISE_GENERATION.run(conn, nodes=node_ids)
+        earlier = interfaces_of(uuid, before.request)
+        changed = [interface for interface in interfaces_of(uuid, request) if interface not in earlier]
+        if changed:  # otherwise, what is named hides the new values
+            payload = {one.network: {"gateways": one.gateways, "dns": one.dns} for one in changed}
+            events.record(conn, "instance", uuid, SETTINGS_RENEWED, {"networks": payload})
+        return instances.get(conn, uuid)
+
+    if "interfaces" not in instance.request or _with_present_settings(db, instance.request) == instance.request:
+        return None
+    try:
+        return db.unit(work)
+    except (Rollback, Conflict, NoSuch):  # it is being moved or deleted
+        return None
+
+
+def _with_present_settings(source: Source, stored: StoredRequest) -> StoredRequest:
+    networks = {name: network for name in stored.get("interfaces", ()) if (network := records.on(source, name))}
+    before = parse_stored_request(stored)
+    after = with_present_settings(before, networks)
+    if after.interfaces == before.interfaces:
+        return stored
+    return {**stored, "interfaces": after.stored()["interfaces"]}
+
+
 def is_behind(source: Source, instance: InstanceView, record: DomainRecord) -> bool:
     """Whether the domain records something that the ledger has lost."""
     if is_later(record, instance.revision):
@@ -184,8 +232,10 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
         _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning")])
         # Against the lock order, but rare, and a deadlock repeats the work. `address_list` reports a duplicate.
         for address in sorted(addresses.named_in(after.request) - addresses.named_in(before.request)):
-            if addresses.take(conn, uuid, address) is not None:
+            if addresses.hold(conn, uuid, address) is not None:
                 MARK_UNLISTED.run(conn, uuid=uuid)
+        former_addresses.hold(conn, uuid, before.request, after.request)
+        reliance.hold(conn, uuid, after.request)
         if takes_all:
             disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
             # Not the present time, because another copy of the domain may be newer still.
@@ -203,6 +253,8 @@ def _merged(conn: Connection, instance: InstanceView, record: DomainRecord) -> D
     since = min(record.revision or 0, REVISION_MAX)
     later_updates = CHANGED_SINCE.scalars(conn, uuid=instance.uuid, since=since)
     changed = {name for names in later_updates for name in json.loads(names)}
+    if instance.protected and since > NOW.scalar(conn):  # the clock has stepped back, so no time says which is newer
+        changed.add("protected")
     present = replace(record, name=instance.name, request=instance.request, protected=instance.protected)
     return with_later_updates(record, present, changed)
 
@@ -234,7 +286,7 @@ def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
         if operation.kind is OperationKind.REMOVE_DISK and operation.step == CHANGING_STEP:
             problem = "a disk of the instance is being deleted; wait for that, then protect it"
             raise Conflict(problem, state=str(instance.state), operation=operation.uuid)
-        method = operation.params.get("method")
+        method = EvacuationParams.of(operation.params).method if operation.kind is OperationKind.EVACUATE else None
         if method == EvacuationMethod.REBUILD:
             problem = "an evacuation is rebuilding the instance without its data"
         elif method == EvacuationMethod.RESTORE or operation.kind is OperationKind.RESTORE:

@@ -74,7 +74,7 @@ class _MeasuredPool:
             self._scan_spans_outage = True
             self.latest = self._unmeasured
             return
-        self._publish_sizes_of(before)  # the scan may take long
+        self._publish_scan(before)  # the scan may take long
         if self._scan_spans_outage and (self._running_scan is None or self._running_scan.done()):
             self._running_scan = None
             self._scan_spans_outage = False
@@ -93,14 +93,18 @@ class _MeasuredPool:
             return
         self._running_scan = None
         try:
-            self._publish_sizes_of(scan.result())
+            self._publish_scan(scan.result())
         except OSError as error:
             _log.warning("pool.not_measured", pool=self.name, reason=str(error))
             self.latest = self._unmeasured
 
-    def _publish_sizes_of(self, scanned: PoolSample) -> None:
+    def _publish_scan(self, scanned: PoolSample) -> None:
         self.latest = replace(
-            self._unmeasured, total_gb=scanned.total_gb, free_gb=scanned.free_gb, foreign_gb=scanned.foreign_gb
+            self._unmeasured,
+            total_gb=scanned.total_gb,
+            free_gb=scanned.free_gb,
+            foreign_gb=scanned.foreign_gb,
+            has_undeletable=scanned.has_undeletable,
         )
 
     def _scan(self) -> PoolSample:
@@ -111,4 +115,6 @@ class _MeasuredPool:
         total_gb = part_of(space.total_bytes, share) // GIB
         free_gb = part_of(space.free_bytes, share, own_mb * MIB) // GIB
         foreign_gb = foreign_disk_gb(total_gb, free_gb, own_mb // 1024)
-        return PoolSample(total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb)
+        return PoolSample(
+            total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb, has_undeletable=self._pool.has_undeletable()
+        )

@@ -39,6 +39,7 @@ class NodeSample:
     hardware: HardwareOffer | None = None
     hardware_problems: Sequence[str] = ()
     pools: Mapping[str, PoolSample] = field(default_factory=dict)  # without `default`
+    offline_networks: Sequence[str] = ()
     guest_loads: Mapping[str, GuestLoad] = field(default_factory=dict)  # of fleet's running guests
 
     def age_seconds(self, monotonic: float) -> float:

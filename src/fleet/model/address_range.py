@@ -1,9 +1,8 @@
 """A range of IP addresses. One of IPv6 can have 2**64 and more, so nothing here lists it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from itertools import chain
 from typing import Self
 
 from fleet.model.input_errors import shown
@@ -27,6 +26,17 @@ class AddressRange:
             raise ValueError(f"{shown(text)} ends before it begins")
         return cls(first.version, int(first), int(last))
 
+    @classmethod
+    def of(cls, text: str) -> Self:
+        """Parse a range, or a single address."""
+        if "-" in text:
+            return cls.parse(text)
+        address = ip_address(text)
+        return cls(address.version, int(address), int(address))
+
+    def __iter__(self) -> Iterator[str]:
+        return map(self._text_of, range(self.first, self.last + 1))
+
     def __str__(self) -> str:
         return f"{self._text_of(self.first)}-{self._text_of(self.last)}"
 
@@ -37,10 +47,18 @@ class AddressRange:
     def size(self) -> int:
         return self.last - self.first + 1
 
-    def round_after(self, address: str | None) -> Iterator[str]:
-        """Yield each address once, beginning after this one if it is in the range."""
-        start = int(ip_address(address)) + 1 if address and address in self else self.first
-        return map(self._text_of, chain(range(start, self.last + 1), range(self.first, start)))
+    def overlaps(self, other: "AddressRange") -> bool:
+        return self.version == other.version and self.first <= other.last and other.first <= self.last
+
+    def without(self, holes: Iterable["AddressRange"]) -> Iterator["AddressRange"]:
+        """Yield the remaining parts in ascending order. The holes may overlap."""
+        start = self.first
+        for hole in sorted(filter(self.overlaps, holes), key=lambda hole: hole.first):
+            if start < hole.first:
+                yield AddressRange(self.version, start, hole.first - 1)
+            start = max(start, hole.last + 1)
+        if start <= self.last:
+            yield AddressRange(self.version, start, self.last)
 
     def _text_of(self, number: int) -> str:
         return str(IPv4Address(number) if self.version == 4 else IPv6Address(number))

@@ -101,7 +101,7 @@ class Charge:
     sleepy: bool = False
     holdings: tuple[Holding, ...] = ()  # without GPUs
     exclusive: Amounts = NOTHING  # what a claim counts beyond `paid`
-    spare_disk_gb: int = 0  # the second copy of a disk that moves; no quota counts it
+    spare_disk_gb: int = 0  # a rescue's disk, or the second copy of a disk that moves; no quota counts it
 
     @property
     def paid(self) -> Amounts:

@@ -22,6 +22,7 @@ THOUSAND = 1000
 BAND_PER_MILLE = 250  # load and memory bands are 0.25 wide
 MEMORY_BANDS = 20  # `balanced` compares projected memory use in bands of 5 %
 WEIGHT_FLOOR = 0.1  # minimum load headroom and free fraction in a weight, so that every node has a chance
+EXTERNAL_SETTLES_SECONDS = 300  # the caller's time to create the machine; earlier samples do not include it
 RAM_MB_PER_CPU = 10_000  # worth of one free vCPU for `spread` and `binpack`, as in Fuse
 
 

@@ -38,6 +38,9 @@ STRATEGY_SYNTAX = "1 to 63 lower-case letters, digits, '_' and '-', with a lette
 
 _RATIO = decimal(0, 1000, above_low=True)
 _POOL = matching(storage_pools.NAME_PATTERN, f"the name of a storage pool: {storage_pools.NAME_SYNTAX}")
+_RESTART = matching(  # YAML reads a bare `no` as false
+    "(?i)no|false|on-failure", "no or on-failure", lambda text: text.lower().replace("false", "no")
+)
 _DAYS = whole(1, 36_500)
 # Plugins add strategies, so only the syntax is checked here. The service that stores the value looks the name up.
 _STRATEGY = matching(STRATEGY_PATTERN, f"the name of a strategy: {STRATEGY_SYNTAX}")
@@ -94,6 +97,8 @@ class ClusterConfig(ReservationKeys):
     )
     node_failures_cordon: int = key("0", whole(0, 1000), "failed create attempts in a row that cordon a node; 0: never")
     auto_evacuate: bool = key("false", FLAG, "fence a missing node with its agent in FENCE_FILE, then evacuate it")
+    auto_return: bool = key("false", FLAG, "with AUTO_EVACUATE: switch a fenced node on, and uncordon it when healthy")
+    auto_leave_broken_host: bool = key("false", FLAG, "move guests off a node that has lost their storage or network")
     recovery_pace: str = key(
         "normal", one_of(*PACES), "`fast` shortens each step from a node's silence to its fencing; nodes sample more"
     )
@@ -120,6 +125,7 @@ class ClusterConfig(ReservationKeys):
     pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: stall time, as a mean over busy CPUs")
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
+    default_restart: str = key("no", _RESTART, "the restart policy of creates that name none")
     new_disks_pool: str = key(DEFAULT_POOL, _POOL, "the storage pool of new disks that name none")
     pools_closed_to_tenants: tuple[str, ...] = key(
         "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
@@ -141,6 +147,10 @@ class ClusterConfig(ReservationKeys):
         return PACES[self.recovery_pace]
 
     @property
+    def returns_nodes(self) -> bool:
+        return self.auto_evacuate and self.auto_return
+
+    @property
     def ratios(self) -> Ratios:
         return Ratios(self.cpu_overcommit_ratio, self.ram_overcommit_ratio, self.disk_overcommit_ratio)
 
@@ -148,6 +158,11 @@ class ClusterConfig(ReservationKeys):
     def usage_days(self) -> int:
         days = self.usage_retention_days
         return self.events_retention_days if isinstance(days, str) else min(days, self.events_retention_days)
+
+    @property
+    def needs_present_network(self) -> bool:
+        """Whether a move must know which network a guest is on that has named none."""
+        return bool(self.networks) or self.auto_leave_broken_host
 
     @property
     def enforces_rules(self) -> bool:

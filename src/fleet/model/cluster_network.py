@@ -14,8 +14,12 @@ from fleet.model.errors import RangeFull
 from fleet.model.fixed_addresses import DNS_SERVERS_MAX, HostAddress, why_no_host
 from fleet.model.input_errors import refusal_of, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label
+from fleet.model.subnet import Subnet
 
 NAMESPACES_MAX: Final = 1000
+EXCLUSIONS_MAX: Final = 64
+# compat(0.4.0): it refuses a record that has one of these, so they are stored only while they are set.
+NEWER_FIELDS: Final = frozenset({"second_subnet", "second_gateway", "second_range", "exclude"})
 
 
 def _name(text: str) -> str:
@@ -40,9 +44,24 @@ def _subnet(text: str) -> str:
     return str(subnet)
 
 
+def _exclusion(text: str) -> str:
+    try:
+        span = AddressRange.of(text.strip())
+    except ValueError:
+        if "-" in text:
+            raise
+        raise ValueError(f"{shown(text)} is neither an address nor a range such as 192.0.2.60-192.0.2.69") from None
+    return next(iter(span)) if span.size == 1 else str(span)
+
+
 NetworkName = Annotated[str, AfterValidator(_name)]
-Subnet = Annotated[str, AfterValidator(_subnet)]
+Prefix = Annotated[str, AfterValidator(_subnet)]
 Range = Annotated[str, AfterValidator(lambda text: str(AddressRange.parse(text)))]
+Exclusions = Annotated[
+    list[Annotated[str, AfterValidator(_exclusion)]],
+    Field(max_length=EXCLUSIONS_MAX),
+    AfterValidator(lambda entries: list(dict.fromkeys(entries))),
+]
 DnsServers = Annotated[list[HostAddress], Field(max_length=DNS_SERVERS_MAX)]
 Namespaces = Annotated[
     list[Annotated[str, Field(max_length=63)]],
@@ -52,43 +71,51 @@ Namespaces = Annotated[
 
 
 class ClusterNetwork(StrictModel):
-    """A cluster network."""
+    """A cluster network. With a second subnet, it has both IP versions."""
 
     name: NetworkName
     node_network: NetworkName = Field(description="Its name in `NODE_NETWORKS`")
-    subnet: Subnet | None = Field(default=None, description="Such as `192.0.2.0/24` or `2001:db8::/64`")
+    subnet: Prefix | None = Field(default=None, description="Such as `192.0.2.0/24` or `2001:db8::/64`")
     gateway: HostAddress | None = None
-    dns: DnsServers = Field(default_factory=list)
     range: Range | None = Field(default=None, description="The addresses for guests, such as `192.0.2.50-192.0.2.200`")
+    second_subnet: Prefix | None = Field(default=None, description="Of the other IP version")
+    second_gateway: HostAddress | None = None
+    second_range: Range | None = Field(
+        default=None, validate_default=True, description="Both subnets have a range, or neither has"
+    )
+    dns: DnsServers = Field(default_factory=list)
+    exclude: Exclusions = Field(default_factory=list, description="Addresses and ranges that fleet does not hand out")
     namespaces: Namespaces = Field(default_factory=list, description="Only these can join it; empty: all")
     filter: bool = Field(default=True, description="With a range: new interfaces can send only from their addresses")
 
-    @pydantic.field_validator("gateway")
+    @pydantic.field_validator("second_subnet")
+    @classmethod
+    def _check_second_subnet(cls, text: str | None, info: ValidationInfo) -> str | None:
+        if text is not None and "subnet" in info.data:
+            first = _needed_subnet(info, "subnet")
+            if first.version == ip_network(text).version:
+                problem = f"{first} and {text} are both IPv{first.version}"
+                raise ValueError(f"{problem}; a network can have one subnet of each IP version")
+        return text
+
+    @pydantic.field_validator("gateway", "second_gateway")
     @classmethod
     def _check_gateway(cls, text: str | None, info: ValidationInfo) -> str | None:
-        if text is not None and "subnet" in info.data:
-            subnet = _needed_subnet(info)
+        subnet_field = "subnet" if info.field_name == "gateway" else "second_subnet"
+        if text is not None and subnet_field in info.data:
+            subnet = _needed_subnet(info, subnet_field)
             gateway = ip_address(text)
             if not (gateway.is_link_local and gateway.version == subnet.version):
                 _require_host(text, subnet)
         return text
 
-    @pydantic.field_validator("dns")
-    @classmethod
-    def _check_dns(cls, servers: list[str], info: ValidationInfo) -> list[str]:
-        if servers and "subnet" in info.data:
-            subnet = _needed_subnet(info)
-            for server in servers:
-                if ip_address(server) in subnet:
-                    _require_host(server, subnet)
-        return servers
-
-    @pydantic.field_validator("range")
+    @pydantic.field_validator("range", "second_range")
     @classmethod
     def _check_range(cls, text: str | None, info: ValidationInfo) -> str | None:
-        if text is None or "subnet" not in info.data:
+        subnet_field = "subnet" if info.field_name == "range" else "second_subnet"
+        if text is None or subnet_field not in info.data:
             return text
-        subnet = _needed_subnet(info)
+        subnet = _needed_subnet(info, subnet_field)
         first, last = text.split("-")
         _require_host(first, subnet)
         _require_host(last, subnet)
@@ -96,18 +123,57 @@ class ClusterNetwork(StrictModel):
             raise ValueError(f"{first} is the address of all routers of {subnet}")
         return text
 
-    @cached_property
-    def address_range(self) -> AddressRange | None:
-        return AddressRange.parse(self.range) if self.range else None
+    @pydantic.field_validator("dns")
+    @classmethod
+    def _check_dns(cls, servers: list[str], info: ValidationInfo) -> list[str]:
+        for subnet in _needed_subnets(info) if servers else ():
+            for server in servers:
+                if ip_address(server) in subnet:
+                    _require_host(server, subnet)
+        return servers
+
+    @pydantic.field_validator("exclude")
+    @classmethod
+    def _check_exclude(cls, entries: list[str], info: ValidationInfo) -> list[str]:
+        subnets = _needed_subnets(info) if entries else []
+        for entry in entries if subnets else ():
+            ends = [ip_address(end) for end in entry.split("-")]
+            if not any(all(end in subnet for end in ends) for subnet in subnets):
+                raise ValueError(f"{entry} is outside {' and '.join(map(str, subnets))}")
+        return entries
+
+    @pydantic.field_validator("second_range")
+    @classmethod
+    def _check_both_ranges(cls, text: str | None, info: ValidationInfo) -> str | None:
+        if info.data.get("second_subnet") and "range" in info.data and bool(info.data["range"]) != bool(text):
+            lacking = info.data.get("subnet") if text else info.data["second_subnet"]
+            raise ValueError(f"the subnet {lacking} needs a range too, because a guest gets an address of both")
+        return text
+
+    def stored(self) -> str:
+        return self.model_dump_json(exclude={name for name in NEWER_FIELDS if not getattr(self, name)})
 
     @cached_property
-    def servers(self) -> frozenset[str]:
-        return frozenset([*self.dns, self.gateway] if self.gateway else self.dns)
+    def subnets(self) -> tuple[Subnet, ...]:
+        """`subnet` comes first, and then `second_subnet`."""
+        servers = [server for server in (*self.dns, self.gateway, self.second_gateway) if server]
+        kept_back = [AddressRange.of(entry) for entry in (*servers, *self.exclude)]
+        declared = (
+            (self.subnet, self.gateway, self.range),
+            (self.second_subnet, self.second_gateway, self.second_range),
+        )
+        subnets = []
+        for prefix, gateway, range_text in declared:
+            if prefix is None:
+                continue
+            span = AddressRange.parse(range_text) if range_text else None
+            for_guests = tuple(span.without(kept_back)) if span else ()
+            subnets.append(Subnet(prefix=ip_network(prefix), gateway=gateway, range=span, for_guests=for_guests))
+        return tuple(subnets)
 
     @property
-    def addresses_total(self) -> int:
-        span = self.address_range
-        return span.size - len([server for server in self.servers if server in span]) if span else 0
+    def gateways(self) -> list[str]:
+        return [subnet.gateway for subnet in self.subnets if subnet.gateway]
 
     @property
     def is_guarded(self) -> bool:
@@ -119,13 +185,23 @@ class ClusterNetwork(StrictModel):
         return not self.namespaces or namespace in self.namespaces
 
     def hands_out(self, address: str) -> bool:
-        return self.has_in_range(address) and address not in self.servers
+        return any(subnet.hands_out(address) for subnet in self.subnets)
+
+    def excludes(self, address: str) -> bool:
+        return any(address in AddressRange.of(entry) for entry in self.exclude)
 
     def has_in_range(self, address: str) -> bool:
-        return self.address_range is not None and address in self.address_range
+        return any(subnet.range is not None and address in subnet.range for subnet in self.subnets)
 
     def has_in_subnet(self, address: str) -> bool:
-        return self.subnet is not None and ip_address(address) in ip_network(self.subnet)
+        return self.subnet_of(address) is not None
+
+    def subnet_of(self, address: str) -> Subnet | None:
+        return next((subnet for subnet in self.subnets if address in subnet), None)
+
+    def room(self, subnet: Subnet, used: int) -> "RangeRoom":
+        ip_version = subnet.version if self.second_range else None
+        return RangeRoom(network=self.name, total=subnet.addresses_total, used=used, ip_version=ip_version)
 
     def changed(self, changes: Mapping[str, Any]) -> "ClusterNetwork":
         try:
@@ -142,6 +218,7 @@ class RangeRoom(NamedTuple):
     network: str
     total: int
     used: int
+    ip_version: int | None = None  # None: the network has only one range
 
     @property
     def free(self) -> int:
@@ -149,16 +226,25 @@ class RangeRoom(NamedTuple):
 
     def refusal(self, remark: str = "") -> RangeFull:
         state = f"has only {self.free} free" if self.free else "is full"
-        problem = f"the range of network {self.network} {state}: {self.used} of {self.total} addresses are in use"
+        which = f"IPv{self.ip_version} range" if self.ip_version else "range"
+        problem = f"the {which} of network {self.network} {state}: {self.used} of {self.total} addresses are in use"
         remedy = f"delete an instance, or have the admin widen it with `fleet network update {self.network} --range`"
         detail = "; ".join(part for part in (problem, remark, remedy) if part)
         return RangeFull(detail, network=self.network, addresses_total=self.total, addresses_used=self.used)
 
 
-def _needed_subnet(info: ValidationInfo) -> IPv4Network | IPv6Network:
-    if info.data["subnet"] is None:
-        raise ValueError("needs a subnet")
-    return ip_network(info.data["subnet"])
+def _needed_subnet(info: ValidationInfo, field: str) -> IPv4Network | IPv6Network:
+    if info.data[field] is None:
+        raise ValueError(f"needs a {field.replace('_', ' ')}")
+    return ip_network(info.data[field])
+
+
+def _needed_subnets(info: ValidationInfo) -> list[IPv4Network | IPv6Network]:
+    """Empty: a subnet is invalid, and has its own error."""
+    if "subnet" not in info.data or "second_subnet" not in info.data:
+        return []
+    first = _needed_subnet(info, "subnet")
+    return [first, ip_network(info.data["second_subnet"])] if info.data["second_subnet"] else [first]
 
 
 def _require_host(text: str, subnet: IPv4Network | IPv6Network) -> None:

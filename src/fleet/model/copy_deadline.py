@@ -2,7 +2,7 @@
 
 | deadline of | is renewed by |
 |---|---|
-| an operation, those that wait for it, and their tasks | `ledger/records/deadlines.py`, when the worker reports a low |
+| an operation, those that wait for it, and their tasks | `records/queue/deadlines.py`, when the worker reports a low |
 | a transfer inside a driver | `CopyDeadline` |
 """
 
@@ -11,7 +11,6 @@ from typing import Final
 from fleet.model.progress import Remainder
 
 GRACE_SECONDS: Final = 3600
-BINDING_DEADLINE: Final = "binding_deadline"  # a parameter of an operation or a task: a user has set its deadline
 
 
 class LowWaterMark:

@@ -1,11 +1,12 @@
 """One change of an instance's data disks, as its operation stores it."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Self
 
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation_params import DestructiveParams
 
 CHANGE_KINDS: Final = (OperationKind.ADD_DISK, OperationKind.RESIZE_DISK, OperationKind.REMOVE_DISK)
 DISK_KINDS: Final = (*CHANGE_KINDS, OperationKind.MOVE_DISK, OperationKind.REPAIR_DISKS)
@@ -19,6 +20,9 @@ class DiskChange:
     @classmethod
     def of(cls, params: Mapping[str, Any]) -> Self:
         return cls(Disk(**params["disk"]), params["previous_size_gb"])
+
+    def stored(self, awaited_copies: Sequence[str] | None) -> dict[str, Any]:
+        return asdict(self) | DestructiveParams(awaited_copies=awaited_copies).stored()
 
     def as_payload(self) -> dict[str, Any]:
         disk = self.disk

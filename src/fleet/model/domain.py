@@ -10,6 +10,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_fi
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.rescue import Rescue
 from fleet.model.stored_request import StoredRequest
 
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
@@ -96,6 +97,7 @@ class Domain(HasRecord):
     disk_occupied_mb: int | None = None  # in the default pool; None: unknown
     real_disk_gb: int | None = None  # read from the disk, and only for a comparison; None: unknown
     real_data_disks_gb: Mapping[str, int] = field(default_factory=dict, hash=False)  # likewise, by name
+    lacks_root_file: bool = False  # likewise. compat(0.4.0): its API would store a `real_disk_gb` of 0 as the size
     gpu_uuids: tuple[str, ...] = ()
     rss_kb: int | None = None
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host
@@ -115,6 +117,8 @@ class Domain(HasRecord):
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     has_uefi: bool = field(default=False, compare=False)
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
+    has_new_machine_id: bool = field(default=False, compare=False)  # its seed replaces the id of its original
+    rescue: Rescue | None = field(default=None, compare=False)  # the one whose system it runs
     hardware: Assignment = NO_HARDWARE  # what fleet has given it
     device_ports: Mapping[str, str] = field(default_factory=dict, compare=False)  # of `hardware`, by address
     allowed_cpus: str = field(default="", compare=False)  # the CPU list on which any of its threads may run; empty: all
@@ -169,6 +173,8 @@ class Domain(HasRecord):
             Feature.UEFI: self.has_uefi and not self.adopted,
             Feature.ADDRESSES: self.seed_version >= 2,
             Feature.GATEWAY_ROUTES: self.seed_version >= 3,
+            Feature.PORTABLE_SEED: self.seed_version >= 5,
+            Feature.NEW_MACHINE_ID: self.has_new_machine_id,
             Feature.SNAPSHOTS: self.own_disk,
             Feature.DATA_DISKS: bool(self.data_disks),
         }

@@ -48,6 +48,13 @@ class NoSuch(NotFound):
         super().__init__(f"no such {kind.replace('_', ' ')}", missing=kind, **extra)
 
 
+class DeletedInstance(NoSuch):
+    """The name led only to a deleted instance that the caller may see."""
+
+    def __init__(self, uuid: str) -> None:
+        NotFound.__init__(self, "no such instance; it was deleted", missing="instance", deleted_uuid=uuid)
+
+
 class NodeNotFound(FleetError):
     code = "node_not_found"  # a request body or a sample names an unregistered node
 
@@ -56,8 +63,8 @@ class Conflict(FleetError):
     code = "conflict"
 
 
-class FencedOff(FleetError):
-    """A fenced write matched no row: another worker has the operation, or its move has ended."""
+class OperationLeaseLost(FleetError):
+    """A write under the lease matched no row: another worker has the operation, or its move has ended."""
 
     code = "lease_lost"
 
@@ -88,6 +95,10 @@ class NetworksChanged(FleetError):
 
     def __init__(self, detail: str = "a network of the instance has just been changed; try again") -> None:
         super().__init__(detail)
+
+
+class Busy(Conflict):
+    """Other work on the instance or its node is in the way, so the same request may succeed later."""
 
 
 class NeedsStop(Conflict):

@@ -12,6 +12,8 @@ class Feature(StrEnum):
     DNS_SEARCH = "dns_search"  # gives a guest the search domains of its request
     INTERFACES = "interfaces"  # gives a guest automatic addresses, and changes the networks of a stopped one
     FILTER = "filter"  # its libvirt can keep a guest from sending with foreign addresses
+    PORTABLE_SEED = "portable_seed"  # writes seeds of version 5, and has the filters that belong to them
+    NEW_MACHINE_ID = "new_machine_id"  # writes the seed that gives a clone its own /etc/machine-id
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     ATTACH = "attach"
@@ -29,4 +31,5 @@ class Feature(StrEnum):
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation
     ROOT_POOL = "root_pool"  # keeps a root disk, with the UEFI variables, in any pool
     MACHINE_CHANGE = "machine_change"  # sends a stopped guest away with another machine type
+    END_GUESTS = "end_guests"  # ends the QEMU of lost instances without their storage, and proves that
     IO_THREAD = "io_thread"  # its QEMU can serve a snapshot of a disk that is on an I/O thread

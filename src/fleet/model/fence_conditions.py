@@ -1,4 +1,13 @@
-"""When the reconciler must not fence a missing node by itself."""
+"""When the reconciler must not fence a missing node by itself.
+
+Each reason stands for a danger, and ends with it. docs/reference/limits/recovery.md has the table. Most dangers are
+those of cutting the power of a host that runs, so they end with what its fence device reads:
+
+| the device reads                      | which ends                                                                  |
+|---------------------------------------|-----------------------------------------------------------------------------|
+| off (`is_off`)                        | the fear for its guests and its servers                                     |
+| off twice, 20 s apart (`stays_off`)   | also the doubt that it has stopped, and the limits on mass fencing          |
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,8 +20,10 @@ from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.model.node import Scheduling
 from fleet.model.recovery_pace import FAST, NORMAL, missing_after_seconds
 
-ATTEMPTS_MAX: Final = 3
-ATTEMPTS_WHILE_OFF_MAX: Final = 6  # in all, if the node reads as off by then
+ATTEMPTS_MAX: Final = 3  # in quick succession; the pause then doubles
+RETRY_SECONDS_MAX: Final = 1800
+SHUTDOWN_SECONDS: Final = 1800  # for a host to stop its guests, update its firmware and boot
+COMMON_CAUSE_SECONDS: Final = 600  # nodes that fall silent within this time may do so for one reason
 
 
 class FenceReason(StrEnum):
@@ -22,6 +33,7 @@ class FenceReason(StrEnum):
     DRAINING = "draining"
     CLEAN_STOP = "clean_stop"
     OLD_WORKER = "old_worker"  # compat(0.1.0)
+    BLOCKED = "blocked"
     FAILED_BEFORE = "failed_before"
     TOO_MANY_MISSING = "too_many_missing"
     SERVICE_GAP = "service_gap"
@@ -43,12 +55,13 @@ class FenceRefusal(NamedTuple):
     detail: str
 
 
+OLD_WORKER: Final = FenceRefusal(FenceReason.OLD_WORKER, "the node's release cannot announce a clean stop")
 OWN_HOST: Final = FenceRefusal(FenceReason.OWN_HOST, "the leading reconciler runs there, and no other one takes over")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outage:
-    """A missing node that is neither evacuated nor in maintenance. Its outage began with its last sample."""
+    """A missing node that is neither evacuated in full nor in maintenance. Its outage began with its last sample."""
 
     node_id: int
     name: str
@@ -62,12 +75,41 @@ class Outage:
     fencings: Sequence[Fencing]  # those that ended as done or failed in this outage, oldest first
     own_attempts: int  # the part of `ClusterFacts.attempts` that was made in this outage
     reported: Sequence[str] = ()  # the reasons that have an event already
+    refusal: str | None = None  # the reason that was last found to hold
     silence_metric: int | None = None  # of its last sample
+    has_announced_shutdown: bool = False  # of the whole host, not only of a daemon
+    has_instances: bool = True
+    is_blocked: bool = False  # the level `ceph` has fenced it, and that evacuation has ended or had ten minutes
 
     def is_due(self, config: ClusterConfig) -> bool:
-        seconds = missing_after_seconds(self.silence_metric, config.node_metrics_max_age_seconds)
-        seconds += config.fence_after_seconds
-        return config.auto_evacuate and self.read_at - self.sample_at >= seconds * 1_000_000
+        if self.is_blocked and not (self.has_instances or config.returns_nodes):  # nothing is left to do
+            return False
+        return config.auto_evacuate and self.seconds_overdue(config) >= 0
+
+    def seconds_overdue(self, config: ClusterConfig) -> float:
+        missing_seconds = missing_after_seconds(self.silence_metric, config.node_metrics_max_age_seconds)
+        return self.silent_seconds - missing_seconds - config.fence_after_seconds
+
+    @property
+    def silent_seconds(self) -> float:
+        return (self.read_at - self.sample_at) / 1e6
+
+    @property
+    def may_be_stopped(self) -> bool:
+        """Whether it may be on and well. Stopped daemons leave their guests running, but a shutdown must end."""
+        has_hung_in_shutdown = self.has_announced_shutdown and self.silent_seconds >= SHUTDOWN_SECONDS
+        return self.has_announced_stop and not has_hung_in_shutdown
+
+    @property
+    def was_closed(self) -> bool:
+        """Whether an operator's cordon or drain has held up the fencing in this outage."""
+        return FenceReason.CORDONED in self.reported or FenceReason.DRAINING in self.reported
+
+    @property
+    def is_explained(self) -> bool:
+        """Whether its silence has a known cause, and so says nothing about that of other nodes."""
+        is_closed = self.scheduling is not Scheduling.ENABLED
+        return is_closed or self.has_announced_stop or self.is_blocked or self.is_proven_off
 
     @property
     def is_proven_off(self) -> bool:
@@ -94,6 +136,14 @@ class Outage:
         pause_us = config.pace.retry_seconds * 1_000_000
         return any(self.read_at - (failed.finished_at or 0) < pause_us for failed in self.failures)
 
+    def backs_off(self, config: ClusterConfig, *, is_off: bool) -> bool:
+        """Whether so many attempts have failed that the next must wait. A node that is off has a count of its own."""
+        failures = [failed for failed in self.failures if not is_off or failed.power_before is Power.OFF]
+        if len(failures) < ATTEMPTS_MAX:
+            return False
+        pause_seconds: int = min(config.pace.retry_seconds * 2 ** (len(failures) - 1), RETRY_SECONDS_MAX)
+        return self.read_at - (failures[-1].finished_at or 0) < pause_seconds * 1_000_000
+
     def steady_seconds_needed(self, steady_seconds: float, config: ClusterConfig) -> int:
         """Return for how long the services must have answered.
 
@@ -102,7 +152,7 @@ class Outage:
         """
         if config.pace is not FAST:
             return config.fence_after_seconds
-        unwatched_seconds = round((self.read_at - self.sample_at) / 1e6 - steady_seconds)
+        unwatched_seconds = round(self.silent_seconds - steady_seconds)
         grace_seconds = min(unwatched_seconds - FAST.fence_after_seconds, NORMAL.fence_after_seconds)
         return max(config.fence_after_seconds, grace_seconds)
 
@@ -124,6 +174,15 @@ class ClusterFacts:
     being_fenced: str | None  # the node of another fencing
     being_evacuated: str | None
 
+    def silent_around(self, moment_us: int) -> list[Outage]:
+        """Return the nodes that fell silent without a known cause at about that time."""
+        window_us = COMMON_CAUSE_SECONDS * 1_000_000
+        return [
+            outage
+            for outage in self.outages
+            if not outage.is_explained and abs(outage.sample_at - moment_us) < window_us
+        ]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFindings:
@@ -135,6 +194,8 @@ class NodeFindings:
     worker_answers: bool = False
     queue_failed: bool = False
     needed_server: str | None = None  # why the control plane would stop without the node's host
+    stays_off: bool = False  # this and the next: `power_readings.py`
+    hangs: bool = False
 
 
 def lasting_refusal(
@@ -150,12 +211,26 @@ def lasting_refusal(
     if scheduling is Scheduling.DRAINING:
         return FenceRefusal(FenceReason.DRAINING, "the node is draining")
     if has_old_worker:
-        return FenceRefusal(FenceReason.OLD_WORKER, "the node's release cannot announce a clean stop")
+        return OLD_WORKER
     return None
 
 
 def are_too_many_missing(missing: int, nodes: int) -> bool:
     return missing > 1 and missing * 10 > nodes
+
+
+def _mass_failure(outage: Outage, cluster: ClusterFacts, config: ClusterConfig) -> FenceRefusal | None:
+    """Many silent nodes point to a switch or a bad rollout, under which their guests run on.
+
+    An operator gets time to repair that. After it, only a silent majority keeps fleet from going on, node by node.
+    """
+    others = [other for other in cluster.silent_around(outage.sample_at) if other.name != outage.name]
+    missing = len(others) + 1
+    nodes = cluster.nodes - len(cluster.outages) + missing
+    has_waited = outage.seconds_overdue(config) >= COMMON_CAUSE_SECONDS
+    if not are_too_many_missing(missing, nodes) or (has_waited and 2 * missing <= nodes):
+        return None
+    return FenceRefusal(FenceReason.TOO_MANY_MISSING, f"{missing} of {nodes} nodes have gone missing together")
 
 
 def cannot_restart(guests: str) -> FenceRefusal:
@@ -177,34 +252,36 @@ def refusal(
 
     If the node `is_off` already, a fencing harms no guest.
     """
+    may_run = not findings.stays_off
     lasting = lasting_refusal(
-        device, outage.scheduling, has_old_worker=outage.has_old_worker, is_proven_off=outage.is_proven_off
+        device, outage.scheduling, has_old_worker=outage.has_old_worker and may_run, is_proven_off=outage.is_proven_off
     )
     if lasting:
         return lasting
     failures = outage.failures
-    missing = len(cluster.outages)
+    mass_failure = _mass_failure(outage, cluster, config) if may_run else None
     wait_seconds = config.fence_after_seconds
-    steady_needed = outage.steady_seconds_needed(steady_seconds, config)
+    steady_needed = outage.steady_seconds_needed(steady_seconds, config) if may_run else wait_seconds
     limit = config.fence_max_per_hour
     objections = (
-        (outage.has_announced_stop, FenceReason.CLEAN_STOP, "the node has announced a clean stop"),
-        (is_own_host, *OWN_HOST),
         (
             any(_is_contradicted(failed) for failed in failures),
             FenceReason.FAILED_BEFORE,
             "a fencing or a check has failed although the node read as off",
         ),
+        (outage.may_be_stopped and may_run, FenceReason.CLEAN_STOP, "the node has announced a clean stop"),
+        (is_own_host, *OWN_HOST),
         (
-            len(failures) >= (ATTEMPTS_WHILE_OFF_MAX if is_off else ATTEMPTS_MAX),
+            outage.is_blocked and may_run and not findings.hangs,
+            FenceReason.BLOCKED,
+            "the node is blocked in Ceph, and reads neither as off nor as on for long",
+        ),
+        (
+            outage.backs_off(config, is_off=is_off),
             FenceReason.FAILED_BEFORE,
-            f"{len(failures)} automatic attempts have failed in this outage",
+            f"{len(failures)} automatic attempts have failed in this outage, so the next ones come later",
         ),
-        (
-            are_too_many_missing(missing, cluster.nodes),
-            FenceReason.TOO_MANY_MISSING,
-            f"{missing} of {cluster.nodes} nodes are missing",
-        ),
+        (mass_failure is not None, FenceReason.TOO_MANY_MISSING, mass_failure.detail if mass_failure else ""),
         (
             steady_seconds < steady_needed,
             FenceReason.SERVICE_GAP,
@@ -212,12 +289,12 @@ def refusal(
         ),
         (cluster.being_fenced is not None, FenceReason.OTHER_FENCING, f"node {cluster.being_fenced} is being fenced"),
         (
-            cluster.being_evacuated is not None,
+            cluster.being_evacuated is not None and may_run,
             FenceReason.OTHER_EVACUATION,
             f"node {cluster.being_evacuated} is being evacuated",
         ),
         (
-            cluster.attempts - outage.own_attempts >= limit and not outage.is_proven_off,
+            cluster.attempts - outage.own_attempts >= limit and may_run,
             FenceReason.HOURLY_LIMIT,
             f"the last hour had {cluster.attempts} automatic fencings, and FENCE_MAX_PER_HOUR is {limit}",
         ),

@@ -52,6 +52,7 @@ class Fencing:
     by: str = ""  # empty for an automatic one
     reason: str = ""  # never has text from the agent
     power: Power | None = None  # what the agent read last
+    power_before: Power | None = None  # what an automatic one read before it switched, if it read
     task_id: str | None = None  # the evacuation that it started
     created_at: int | None = None
     finished_at: int | None = None

@@ -1,8 +1,11 @@
 """Images: a disk, or a kernel with its initramfs."""
 
+import hashlib
 import re
 from dataclasses import dataclass
 from enum import StrEnum
+
+IMPORTED_PREFIX = "imported-"  # of the names of the images of imported disks
 
 
 class ImageFormat(StrEnum):
@@ -41,8 +44,26 @@ class Image:
 
     @property
     def has_file(self) -> bool:
-        """The image of an imported disk has none. It only says how the guest boots."""
+        """False for the result of `without_file`."""
         return bool(self.file.size_bytes or self.file.url)
+
+    @property
+    def is_stand_in(self) -> bool:
+        """Whether a rebuild of the ledger has made it in place of an image that was missing."""
+        return not self.has_file and not self.name.startswith(IMPORTED_PREFIX)
+
+
+def without_file(image_id: str, name: str, arch: str, firmware: Firmware) -> Image:
+    """Return an image that only says how a guest boots, for a disk that has no base."""
+    return Image(
+        id=image_id,
+        name=name,
+        format=ImageFormat.QCOW2,
+        arch=arch,
+        min_disk_gb=1,
+        file=ImageFile(hashlib.sha256(name.encode()).hexdigest(), size_bytes=0),
+        firmware=firmware,
+    )
 
 
 def without_queries(text: str) -> str:

@@ -84,6 +84,15 @@ class GroupRequest(StrictModel):
         return request
 
 
+def tags_outside_group(request: InstanceRequest) -> dict[str, str]:
+    """Return the tags for a copy that runs beside its source. It lacks the tag that `apart` has added."""
+    membership = {key: value for key, value in request.tags.items() if key == TAG}
+    for rule in leaves(request.placement_rules):
+        if (rule.resource, rule.operator, rule.tags) == (Resource.VIRTUAL_MACHINE, Operator.HAS_NOT, membership):
+            return {key: value for key, value in request.tags.items() if key not in membership}
+    return dict(request.tags)
+
+
 def shortfall_text(*, count: int, fits: int, exact: bool) -> str:
     """Return the first sentences of a refusal. They name no node, and the cause follows them."""
     if count == 1:

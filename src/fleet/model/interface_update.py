@@ -6,6 +6,7 @@ from typing import Annotated, Any, Final, Self
 
 from pydantic import Field
 
+from fleet.model.address_range import version_of
 from fleet.model.body_problems import StrictModel
 from fleet.model.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.input_errors import invalid
@@ -25,7 +26,9 @@ class InterfaceUpdate(StrictModel):
         default_factory=list, min_length=1, description="All networks of a stopped guest; it leaves the others"
     )
     fixed_addresses: Annotated[dict[Name, FixedAddresses], _BY_NETWORK] = Field(
-        default_factory=dict, description="For networks that it joins; admin only"
+        default_factory=dict,
+        description="Replaces what is named for these networks; `mac` stays, and other `addresses` need a stopped "
+        "guest; admin only",
     )
     floating_addresses: Annotated[dict[Name, Floating], _BY_NETWORK] = Field(
         default_factory=dict, description="For these networks, all further addresses that pass the filter; admin only"
@@ -54,22 +57,38 @@ class InterfaceUpdate(StrictModel):
         return self.model_copy(update=values)
 
 
+def named_anew(request: InstanceRequest, present: Sequence[str], wanted: InterfaceUpdate) -> list[str]:
+    """Return the present networks for which the update names something else than the request."""
+    given = wanted.fixed_addresses
+    return [
+        name for name in present if name in given and given[name] != request.fixed_addresses.get(name, FixedAddresses())
+    ]
+
+
 def with_networks(request: InstanceRequest, present: Sequence[str], wanted: InterfaceUpdate) -> InstanceRequest:
     """Return the request before it gets automatic addresses. `present` includes a network that it has by default."""
     names = wanted.networks or list(present)
     for field in ADMIN_FIELDS:
         for name in sorted(getattr(wanted, field).keys() - set(names)):
             raise invalid(field, f"the instance has no interface on {name}")
-    for name, addresses in wanted.fixed_addresses.items():
-        if name in present and addresses != request.fixed_addresses.get(name, FixedAddresses()):
-            raise invalid("fixed_addresses", f"an interface keeps its addresses; leave {name}, and then join it again")
-    if names == list(present):
+    changed = named_anew(request, present, wanted)
+    for name in changed:
+        old = request.fixed_addresses.get(name, FixedAddresses())
+        new = wanted.fixed_addresses[name]
+        if new.mac != old.mac:
+            raise invalid("fixed_addresses", f"an interface keeps its MAC address; leave {name}, and join it again")
+        if old.addresses and not new.addresses:  # fleet chooses an address only for a new interface
+            raise invalid("fixed_addresses", f"the interface on {name} has a fixed address; keep it, or name another")
+    if names == list(present) and not changed:
         return request
 
     settings = {}
     for position, name in enumerate(present):
         kept = request.interfaces.get(name, InterfaceSettings())
         settings[name] = kept.model_copy(update={"slot": position}) if kept.slot is None else kept
+    for name in changed:
+        old = request.fixed_addresses.get(name, FixedAddresses())
+        settings[name] = _without_replaced(settings[name], old, wanted.fixed_addresses[name])
     # Not even a slot that it leaves now: the guest's disk still has the settings for that MAC address.
     taken = {kept.slot for kept in settings.values()}
     free_slots = (slot for slot in count() if slot not in taken)
@@ -82,6 +101,18 @@ def with_networks(request: InstanceRequest, present: Sequence[str], wanted: Inte
         except ValueError as error:
             raise invalid("fixed_addresses", str(error)) from None
     return request.model_copy(update={"networks": names, "fixed_addresses": fixed, "interfaces": interfaces})
+
+
+def _without_replaced(settings: InterfaceSettings, old: FixedAddresses, new: FixedAddresses) -> InterfaceSettings:
+    """A newly named address replaces the automatic address of its IP version, and the gateway that came with either."""
+    differing = set(new.addresses).symmetric_difference(old.addresses)
+    versions = set(map(version_of, differing))
+    automatic = settings.automatic
+    kept = {
+        "addresses": [address for address in automatic.addresses if version_of(address) not in versions],
+        "gateways": [gateway for gateway in automatic.gateways if version_of(gateway) not in versions],
+    }
+    return settings.model_copy(update={"automatic": automatic.model_copy(update=kept)})
 
 
 def with_filters(request: InstanceRequest, wanted: InterfaceUpdate) -> InstanceRequest:

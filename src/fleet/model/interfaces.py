@@ -1,4 +1,4 @@
-"""The network interfaces of a guest. Its seed keeps its version until the guest joins or leaves a network.
+"""The network interfaces of a guest. The version of its seed says how they are described.
 
 | version | made by a worker            | MAC addresses                    | DHCP knows the guest by |
 |---------|-----------------------------|----------------------------------|-------------------------|
@@ -10,6 +10,12 @@ makes it, and only for a guest that has such a gateway.
 
 Version 4 is version 3 with vendor data that makes cloud-init configure the network at each boot. A worker with
 `Feature.INTERFACES` makes it, for a request that has `interfaces`.
+
+Version 5 is version 3 or 4 in the form that all renderers of cloud-init can apply, and in which a filtered interface
+takes only what its filter passes. A worker with `Feature.PORTABLE_SEED` makes it for a new guest whose seed it changes.
+
+A guest with `interfaces` adopts the newest version that its node knows when it starts. Any other guest keeps its
+version, because its owner may have edited the settings that cloud-init wrote at its first boot.
 """
 
 import hashlib
@@ -18,11 +24,12 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
+from fleet.model.address_range import version_of
 from fleet.model.fixed_addresses import without_prefix
 from fleet.model.stored_request import StoredRequest
 
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
-SEED_VERSION_MAX: Final = 4
+PORTABLE_SEED_VERSION: Final = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +47,15 @@ class Interface:
 
     def has_in_subnet(self, gateway: str) -> bool:
         return any(ip_address(gateway) in ip_interface(address).network for address in self.addresses)
+
+    def has_version(self, version: int) -> bool:
+        """Whether it has a fixed, automatic or floating address of this IP version."""
+        return version in map(version_of, (*self.addresses, *self.floating))
+
+    @property
+    def ignores_advertisements(self) -> bool:
+        """The filter drops what a guest sends from a SLAAC address. But without a gateway, IPv6 needs the router's."""
+        return self.filtered and (not self.has_version(6) or 6 in map(version_of, self.gateways))
 
 
 def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
@@ -73,6 +89,10 @@ def held_addresses(request: StoredRequest) -> set[tuple[str, str]]:
     automatic = {network: settings.get("automatic", {}) for network, settings in request.get("interfaces", {}).items()}
     parts = (*request.get("fixed_addresses", {}).items(), *automatic.items())
     return {(network, without_prefix(address)) for network, part in parts for address in part.get("addresses", ())}
+
+
+def has_filter(request: StoredRequest) -> bool:
+    return any(settings.get("filtered") for settings in request.get("interfaces", {}).values())
 
 
 def version_1_macs(uuid: str, networks: int) -> list[str]:

@@ -19,6 +19,7 @@ class LeftoverOrigin(StrEnum):
     DISK_MOVE = "disk_move"
     ADOPTED_DISK = "adopted_disk"
     OLD_COPY = "old_copy"
+    UNDELETABLE = "undeletable"
     SET_ASIDE = "set_aside"  # for a reason that the suffix does not tell
     UNFINISHED_PURGE = "unfinished_purge"
     UNFINISHED_RESTORE = "unfinished_restore"
@@ -38,6 +39,7 @@ class AsideReason(StrEnum):
     UNLISTED = "unlisted"
     OUTDATED = "outdated"
     MOVED = "moved"
+    UNDELETABLE = "undeletable"  # another program kept the pool from removing it
     KEPT = "kept"  # a note that names a file outside the pool
     WITHDRAWN = "withdrawn"  # this and the next are the steps of a purge, and their TAG is the leftover's id
     PURGING = "purging"
@@ -52,6 +54,7 @@ ASIDE_ORIGINS: Final[dict[str, LeftoverOrigin]] = {
     AsideReason.UNLISTED: LeftoverOrigin.UNKNOWN_DISK,
     AsideReason.OUTDATED: LeftoverOrigin.OLD_COPY,
     AsideReason.MOVED: LeftoverOrigin.DISK_MOVE,
+    AsideReason.UNDELETABLE: LeftoverOrigin.UNDELETABLE,
     AsideReason.KEPT: LeftoverOrigin.ADOPTED_DISK,
     AsideReason.WITHDRAWN: LeftoverOrigin.UNFINISHED_PURGE,
     AsideReason.PURGING: LeftoverOrigin.UNFINISHED_PURGE,
@@ -99,6 +102,7 @@ class PoolEntry:
     footprint: Footprint
     kept_path: str | None = None  # the file that a note names; only the host of that file reports it
     location: str | None = None  # None: it is at its name in the folder of the page
+    obstacle: str | None = None  # why the pool cannot remove it, with the remedy; only a measured entry has it
 
     @property
     def instance_uuid(self) -> str:
@@ -155,6 +159,10 @@ class Leftover:
 
 def is_note(entry_name: str) -> bool:
     return entry_name.startswith(f".{AsideReason.KEPT}-", UUID_CHARACTERS)
+
+
+def is_undeletable(entry_name: str) -> bool:
+    return entry_name.startswith(f".{AsideReason.UNDELETABLE}-", UUID_CHARACTERS)
 
 
 def _digest(text: str, characters: int) -> str:

@@ -16,6 +16,8 @@ class InstanceState(StrEnum):
     LOST = "lost"  # its node is dead; it keeps its charge unless the node was removed, and recovers with the node
 
 
+POWERED: Final = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})  # its guest exists, and is on or off
+HAS_GUEST: Final = POWERED | {InstanceState.CREATING}
 SLEEPING: Final = "sleeping"  # compat(0.1.0-preview): stored as `stopped`, because it does not know this state
 PAUSED: Final = "paused"  # compat(0.1.0): likewise, stored as `running`
 

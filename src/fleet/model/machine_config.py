@@ -217,6 +217,9 @@ class ApiKeys:
     xterm_path: str = key("/usr/share/nodejs/xterm", _PATH, "directory of xterm.js, for the web console's terminal")
     auth_secret: str = key(None, _SECRET, "signs the tokens; the same on all API machines", secret=True)
     metrics_token: str = key(None, _SECRET, "bearer token for /metrics; not set: none is required", secret=True)
+    metrics_guests_max: int = key(
+        "0", whole(0, 10_000), "guests whose load /metrics shows, with their names; needs METRICS_TOKEN"
+    )
     snapshots_path: str = key("/var/lib/sf/snapshots", _PATH, "directory of snapshots; all control hosts must share it")
     snapshots_reservation_gb: Decimal = key("5", decimal(0, 10**7), "disk in GiB kept free in SNAPSHOTS_PATH")
     admin_key_file: str = key(
@@ -228,6 +231,10 @@ class ApiKeys:
 class ControlKeys:
     spawn_command: str = key("", _TEXT, "for AUTO_SPAWN: the command that creates a node, or entry-point:NAME")
     fence_file: str = key("", or_empty(_PATH), "for sf-reconciler: the file with each node's fence agent and options")
+    notify_file: str = key("", or_empty(_PATH), "for sf-reconciler: the file with the URLs that get notifications")
+    notify_heartbeat_url: str = key(
+        None, or_empty(_url("https", "http")), "the leading reconciler calls it each minute while it works", secret=True
+    )
     ceph_blocklist_user: str = key("fleet-blocklist", _CEPH_USER, "for sf-reconciler: the Ceph user that blocks nodes")
     ceph_blocklist_key_file: str = key("", or_empty(_PATH), "for sf-reconciler: file with that user's bare key")
 

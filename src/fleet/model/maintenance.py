@@ -12,11 +12,13 @@
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, Self
+from typing import Any, Final
 
+from fleet.model.stored_form import StoredForm
 from fleet.model.task import Task, TaskState
+from fleet.model.task_params import MaintenanceParams
 
 
 class MaintenanceState(StrEnum):
@@ -36,16 +38,13 @@ NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maint
 SETTLE_SECONDS_DEFAULT: Final = 60
 SETTLE_SECONDS_MAX: Final = 86_400
 
-# The keys of the task's `params`. The API writes them too, so each write is a patch.
-PLAN_AT: Final = "plan_at"  # no wave is planned before this time
-RESTARTED: Final = "restarted"  # by uuid: since when a stopped guest that has siblings runs again
-WAIVED: Final = "waived"  # by node: the uuids of the guests for which the operator has told it not to wait
-RESUMED_WAVE: Final = "resumed_wave"  # the last wave whose pause has ended
-
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
-    """What the operator has asked for. The task's `details` store it."""
+class Options(StoredForm):
+    """What the operator has asked for. The task's `details` store it.
+
+    Defaults are left out, so that only an option in use blocks a rollback.
+    """
 
     nodes_at_once: int
     ignore_pins: bool
@@ -56,17 +55,8 @@ class Options:
     ignore_down_siblings: bool = False
     pause_after_wave: bool = False
 
-    @classmethod
-    def of(cls, task: Task) -> Self:
-        return cls(**{field.name: task.details[field.name] for field in fields(cls) if field.name in task.details})
-
     def settled_at_us(self, started_at_us: int) -> int:
         return started_at_us + self.settle_seconds * 1_000_000
-
-    def stored(self) -> dict[str, Any]:
-        """Defaults are left out, so that only an option in use blocks a rollback."""
-        defaults = {field.name: field.default for field in fields(self)}
-        return {name: value for name, value in asdict(self).items() if value != defaults[name]}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,19 +84,19 @@ class Maintenance:
     @property
     def wave_to_resume(self) -> int | None:
         """The finished wave after which nothing goes on without the operator."""
-        if not Options.of(self.task).pause_after_wave or self.task.state is not TaskState.RUNNING:
+        if not Options.of(self.task.details).pause_after_wave or self.task.state is not TaskState.RUNNING:
             return None
         if any(member.state in IN_WAVE for member in self.members):
             return None
         waves = [member.wave or 0 for member in self.members if member.state is MaintenanceState.FINISHED]
         last = max(waves, default=0)
-        return last if last > self.task.params.get(RESUMED_WAVE, 0) else None
+        return last if last > MaintenanceParams.of(self.task.params).resumed_wave else None
 
     @property
     def is_paused(self) -> bool:
         """The pause begins after the settle time, so that a health check does not meet booting guests."""
-        restarted_at_us = max(self.task.params.get(RESTARTED, {}).values(), default=0)
-        has_settled = Options.of(self.task).settled_at_us(restarted_at_us) <= self.task.read_at
+        restarted_at_us = max(MaintenanceParams.of(self.task.params).restarted.values(), default=0)
+        has_settled = Options.of(self.task.details).settled_at_us(restarted_at_us) <= self.task.read_at
         return self.wave_to_resume is not None and has_settled
 
 

@@ -19,7 +19,7 @@ def matching_tags(tags: Mapping[str, str]) -> list[Tag]:
 
 
 class Search(NamedTuple):
-    """A look for an instance with all of these tags, on one node or `within` its group."""
+    """A look for an instance with all of these tags, on one node or `within` its topology."""
 
     tags: frozenset[Tag]
     within: str | None = None

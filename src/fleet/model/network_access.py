@@ -6,6 +6,9 @@
 | no record, and a node closes it | `system`           | neither: it is no default    |
 | a record with a range           | all                | only off it                  |
 | a record with namespaces        | those              | neither onto it nor off it   |
+
+A node may have a second name for the bridge of a network with a range or with namespaces. Nobody may join under that
+name. Only if the name has such a record too, it is open to the namespaces that both records admit.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -17,9 +20,11 @@ from fleet.model.cluster_network import ClusterNetwork, Networks
 from fleet.model.errors import Forbidden
 from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses, without_prefix
-from fleet.model.interface_settings import InterfaceSettings
+from fleet.model.inheritance import inherited, leaves_to_network
+from fleet.model.interface_settings import GivenAddresses, InterfaceSettings
 from fleet.model.node import Offer
 from fleet.model.request import InstanceRequest
+from fleet.model.subnet import Subnet
 from fleet.names import SYSTEM
 
 
@@ -47,6 +52,24 @@ def may_join(networks: Networks, namespace: str | None, name: str, closed: Colle
     return namespace == SYSTEM or name not in closed
 
 
+def bypasses(networks: Networks, namespace: str | None, name: str, offer: Offer) -> bool:
+    """Whether a guest under this name would get round the cluster network of the same bridge."""
+    others = guarded_on_bridge(networks, name, offer)
+    if name in networks and networks[name].is_guarded:
+        return not all(other.admits(namespace) for other in others)
+    return bool(others)
+
+
+def guarded_on_bridge(networks: Networks, name: str, offer: Offer) -> list[ClusterNetwork]:
+    """Return the guarded networks that the node has on the bridge of this one, under other names."""
+    return [networks[other] for other in offer.other_names(name) if other in networks and networks[other].is_guarded]
+
+
+def second_name(name: str) -> Forbidden:
+    problem = f"network {name} is a second name for a bridge that a cluster network restricts"
+    return Forbidden(f"{problem}; `fleet network list` shows the networks that can be joined")
+
+
 def not_open(namespace: str | None, name: str) -> Forbidden:
     advice = "`fleet network list` shows the cluster networks that it may join"
     return Forbidden(f"network {name} is not open to namespace {namespace}; {advice}")
@@ -71,31 +94,33 @@ def reported_network(facts: Mapping[str, Any]) -> str:
     return str(next(iter(facts.get("networks", ())), ""))
 
 
-def needs_address(network: ClusterNetwork, request: InstanceRequest) -> bool:
-    """An address that the admin has named replaces the automatic one of its IP version."""
-    if network.address_range is None or request.external:
-        return False
-    return network.address_range.version not in map(version_of, _named(network, request))
+def drawn_on(network: ClusterNetwork, request: InstanceRequest) -> list[Subnet]:
+    """Return the subnets that give a new interface an address. A named address replaces that of its IP version."""
+    if request.external:
+        return []
+    named_versions = set(map(version_of, _named(network, request)))
+    return [subnet for subnet in network.subnets if subnet.range and subnet.version not in named_versions]
 
 
-def with_interface(request: InstanceRequest, network: ClusterNetwork, address: str | None) -> InstanceRequest:
+def with_interface(request: InstanceRequest, network: ClusterNetwork, addresses: Sequence[str]) -> InstanceRequest:
     """Return the request after the join. It names the network, so that the guest stays on it wherever it moves."""
     name = network.node_network
-    if request.external or not network.is_guarded:
+    named = request.fixed_addresses.get(name, FixedAddresses())
+    inherits = leaves_to_network(named, network)
+    if request.external or not (network.is_guarded or inherits):
         return request
     interfaces = dict(request.interfaces)
-    if network.subnet and network.range:
-        before = interfaces.get(name)
-        automatic = FixedAddresses()
-        if address:
-            automatic = FixedAddresses.model_construct(
-                addresses=[f"{address}/{network.subnet.partition('/')[2]}"],
-                gateways=[network.gateway] if network.gateway else [],
-                dns=network.dns,
-                search=[],
-            )
-        slot = before.slot if before else None
-        interfaces[name] = InterfaceSettings(slot=slot, automatic=automatic, filtered=network.filter)
+    if network.range or inherits:
+        given = [
+            subnet.with_prefix(address) for subnet in network.subnets for address in addresses if address in subnet
+        ]
+        settings = InterfaceSettings(
+            slot=interfaces[name].slot if name in interfaces else None,
+            automatic=GivenAddresses.model_construct(addresses=given, gateways=[], dns=[], search=[]),
+            inherits=inherits,
+            filtered=network.filter and network.range is not None,
+        )
+        interfaces[name] = inherited(settings, named, network)
     return request.model_copy(update={"networks": request.networks or [name], "interfaces": interfaces})
 
 

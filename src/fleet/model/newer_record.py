@@ -5,9 +5,12 @@ Outdated work is recognized by that newer revision, so the ledger must not overt
 | change                                                  | the revision                                       |
 |---------------------------------------------------------|----------------------------------------------------|
 | a move; the success of a restore, fork or disk change   | becomes the present time                           |
-| any other, while no destructive work is queued          | likewise                                           |
 | any other, while destructive work is queued             | grows by 1                                         |
+| any other, while a restore leaves it unconfirmed        | likewise                                           |
+| any other                                               | becomes the present time                           |
 | work of `VOIDED_KINDS` ends without success             | grows by `VOIDING_STEP`, at most up to the present |
+
+After the clock has stepped back behind a revision, that revision plus `PRESENT_STEP` stands in for the present.
 """
 
 from collections.abc import Collection, Mapping
@@ -39,6 +42,7 @@ VOIDED_KINDS: Final = frozenset({OperationKind.RESTORE, OperationKind.REMOVE_DIS
 """After a failure or a cancel, the user relies on the data that these would destroy. A backup may hold them open."""
 
 VOIDING_STEP: Final = 10_000  # microseconds: more than updates add meanwhile, and less than such work takes
+PRESENT_STEP: Final = 10 * VOIDING_STEP  # more than updates and voided work add in a restored ledger
 REVISION_MAX: Final = 2**62
 _UPDATED_FIELDS: Final = {*InstanceUpdate.model_fields, *STORED_FIELDS} - {"name", "protected", "force", "dry_run"}
 _CHARGED_DISK_FIELDS: Final = frozenset({"name", "pool", "size_gb"})

@@ -36,7 +36,7 @@ LEGAL_STATES: Mapping[NodeState, frozenset[NodeState]] = {
     NodeState.ACTIVE: frozenset({NodeState.MISSING, NodeState.ERROR, NodeState.DELETED}),
     NodeState.MISSING: frozenset({NodeState.ACTIVE, NodeState.ERROR, NodeState.DELETED}),
     NodeState.ERROR: frozenset({NodeState.ACTIVE, NodeState.MISSING, NodeState.DELETED}),
-    NodeState.DELETED: frozenset({NodeState.CREATED}),
+    NodeState.DELETED: frozenset({NodeState.CREATED, NodeState.MISSING}),  # missing: for a late evacuation
 }
 
 
@@ -62,6 +62,7 @@ class Offer:
     cpu_features: tuple[str, ...] = ()  # empty: unknown
     closed_networks: tuple[str, ...] = ()  # tenants need a cluster network on them
     absent_default: tuple[str, ...] = ()  # its first network, while that is down and so not in `networks`
+    same_bridge: tuple[str, ...] = ()  # for each bridge with several names: these names, separated by commas
 
     @classmethod
     def reported(cls, abilities: Mapping[str, Any]) -> Self:
@@ -71,6 +72,11 @@ class Offer:
     def default_network(self) -> str:
         """Empty: it has none."""
         return next(iter(self.absent_default or self.networks), "")
+
+    def other_names(self, network: str) -> list[str]:
+        """Return the node's other networks on the same bridge."""
+        groups = (group.split(",") for group in self.same_bridge)
+        return [name for names in groups if network in names for name in names if name != network]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,9 +6,22 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.migration import MAX_PAUSE_SECONDS, PEAK_THROTTLE_PERCENT
+from fleet.model.operation_params import (
+    CleanParams,
+    DestructiveParams,
+    DiskMoveParams,
+    DisksBefore,
+    EvacuationParams,
+    MigrationParams,
+    PowerParams,
+    ResizeParams,
+    RestoreParams,
+)
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause, cut_warning
+from fleet.model.waits import DiskWait
+
+LEASE_SECONDS: Final = 15.0  # short, so that the work of a dead process is taken over soon
 
 # Values of `step`.
 KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
@@ -21,34 +34,13 @@ CHANGING_STEP = "change"  # of an operation on a data disk: from now on, its fil
 NEXT_START = "next_start"  # of a finished add of a disk: the running guest had no free port
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
-DISKS_BEFORE = "disks_before"  # a parameter of a restore during which data disks are unconfirmed
-AWAITED_COPIES: Final = "awaited_copies"  # a parameter: the snapshot and fork operations that must succeed first
-RECOVERY: Final = "recovery"  # a parameter of a disk move that only ends what an earlier move has left
-RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
-SHUTDOWN_SECONDS = "shutdown_seconds"  # a parameter of a graceful stop or reboot
-POWER_CUT = "power_cut"  # likewise, added when its worker gives up on the guest: the `CutCause`
-
-# A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
-# changed its disk. Resuming from the memory on its own node would corrupt its file systems.
+# A value of `lost_from`: the instance was deleted after its node was removed, so nothing has removed its domain.
+DELETED_WITHOUT_NODE: Final = "deleting"
+# A value of `lost_from`: the guest should run, but another node may have changed its disk. Resuming from the memory on
+# its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
-KEEPS_PIN = "keeps_pin"  # a parameter of a move: the guest is away from its pin only for a maintenance
-KEEPS_ROOT: Final = "keeps_root"  # a parameter of an evacuation that rebuilds only data disks
-ONLY_DISKS: Final = "only_disks"  # a parameter of a restore or an evacuation that installs a part of its snapshot
 RECEIVING_STEP: Final = "receive"  # of an evacuation: from now on, its destination may have files of the guest
 CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
-# How the `error` of an operation begins while it waits for its disk.
-WAITS_FOR_LOCK: Final = "waits for the lock on its disk"
-WAITS_FOR_STORAGE: Final = "waits for its node's storage"
-
-
-class DiskWait(StrEnum):
-    LOCK = "lock"
-    STORAGE = "storage"
-
-
-def disk_wait(error: str | None) -> str:
-    """Return an operation's error if it says that the operation waits for its disk."""
-    return error if error and error.startswith((WAITS_FOR_LOCK, WAITS_FOR_STORAGE)) else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +60,7 @@ class StoredOperation:
 
     @property
     def resizes(self) -> bool:
-        return self.kind in {OperationKind.RESIZE, OperationKind.MIGRATE} and "size" in self.params
+        return self.kind in {OperationKind.RESIZE, OperationKind.MIGRATE} and ResizeParams.are_in(self.params)
 
     @property
     def requested_kind(self) -> OperationKind:
@@ -78,11 +70,28 @@ class StoredOperation:
     @property
     def refits(self) -> bool:
         """Whether it is a resize that changes cores, huge pages or devices."""
-        return "hardware_options" in self.params
+        return self.resizes and ResizeParams.of(self.params).hardware_options is not None
 
     @property
     def forced(self) -> bool:
         return self.kind in {OperationKind.STOP, OperationKind.REBOOT} and self.step == FORCED
+
+    @property
+    def keeps_disks(self) -> bool:
+        return self.step == KEEP_DISKS
+
+    @property
+    def deletes_adopted_disks(self) -> bool:
+        return self.step == DELETE_DISKS
+
+    @property
+    def is_scheduled_snapshot(self) -> bool:
+        return self.kind is OperationKind.SNAPSHOT and self.step == SCHEDULED
+
+    @property
+    def is_after_failure(self) -> bool:
+        """Whether it is a start after a crash, or after its host's boot."""
+        return self.step == AFTER_RESTART
 
     @property
     def is_forced_stop(self) -> bool:
@@ -91,28 +100,74 @@ class StoredOperation:
     @property
     def is_delete_behind_copy(self) -> bool:
         """Its instance becomes `deleting` only when the copies have succeeded."""
-        return self.kind is OperationKind.DELETE and AWAITED_COPIES in self.params
+        return self.kind is OperationKind.DELETE and DestructiveParams.of(self.params).awaited_copies is not None
 
     @property
     def shutdown_seconds(self) -> int:
         """How long it may wait for the guest to shut down. compat(0.3.0): its API stores no timeout."""
         if self.forced or self.kind not in {OperationKind.STOP, OperationKind.REBOOT}:
             return 0
-        return int(self.params.get(SHUTDOWN_SECONDS, SHUTDOWN_SECONDS_DEFAULT))
+        seconds = PowerParams.of(self.params).shutdown_seconds
+        return SHUTDOWN_SECONDS_DEFAULT if seconds is None else seconds
 
     @property
     def power_cut(self) -> bool:
-        return POWER_CUT in self.params
+        return PowerParams.of(self.params).power_cut is not None
+
+    @property
+    def is_restart(self) -> bool:
+        """Whether it is the start after a crash."""
+        return PowerParams.of(self.params).restart > 0
+
+    @property
+    def discards_memory(self) -> bool:
+        """See `STALE_MEMORY`."""
+        return PowerParams.of(self.params).stale_memory
+
+    @property
+    def is_disk_recovery(self) -> bool:
+        """Whether it is a disk move that only ends what an earlier move has left."""
+        return self.kind is OperationKind.MOVE_DISK and DiskMoveParams.of(self.params).recovery
+
+    @property
+    def is_put_back(self) -> bool:
+        """Whether it is a clean-up that puts back the disks which an evacuation has set aside."""
+        return self.kind is OperationKind.CLEAN and CleanParams.of(self.params).put_back is not None
+
+    @property
+    def cleans_vacated_node(self) -> bool:
+        """Whether it is a clean-up on an end of a move that is known not to run the guest."""
+        if self.kind is not OperationKind.CLEAN:
+            return False
+        return self.step == MigrationStep.LEFTOVER or CleanParams.of(self.params).has_left
+
+    @property
+    def unconfirmed_source_id(self) -> int | None:
+        """Of a migration: the source, if it has not reported that the guest has left."""
+        return MigrationParams.of(self.params).unconfirmed if self.kind is OperationKind.MIGRATE else None
+
+    @property
+    def only_disks(self) -> list[str] | None:
+        """Of a restore or an evacuation that installs only a part of its snapshot."""
+        if self.kind is OperationKind.RESTORE:
+            return RestoreParams.of(self.params).only_disks
+        return EvacuationParams.of(self.params).only_disks if self.kind is OperationKind.EVACUATE else None
+
+    @property
+    def disks_before(self) -> DisksBefore | None:
+        """Of a restore during which data disks are unconfirmed."""
+        return RestoreParams.of(self.params).disks_before if self.kind is OperationKind.RESTORE else None
 
     @property
     def max_pause_seconds(self) -> int | None:
-        return self.params.get(MAX_PAUSE_SECONDS)
+        return MigrationParams.of(self.params).max_pause_seconds
 
     @property
     def warnings(self) -> list[str]:
-        if percent := self.params.get(PEAK_THROTTLE_PERCENT):
+        if percent := MigrationParams.of(self.params).peak_throttle_percent:
             return [f"the migration has throttled the guest's vCPUs by up to {percent} %"]
-        return [cut_warning(CutCause(self.params[POWER_CUT]), self.shutdown_seconds)] if self.power_cut else []
+        cause = PowerParams.of(self.params).power_cut
+        return [] if cause is None else [cut_warning(CutCause(cause), self.shutdown_seconds)]
 
 
 def deadline_behind(queue: Iterable[StoredOperation], own_seconds: float) -> float:
@@ -132,7 +187,12 @@ class OperationView(StoredOperation):
     updated_at: int
     finished_at: int | None
     progress: str
-    waits_for: str | None = None  # the `DiskWait` with which its last attempt ended
+    waits_for: str | None = None  # the `DiskWait` with which its last attempt ended, or in which it was withdrawn
+
+    @property
+    def waits_for_pool(self) -> bool:
+        """Whether a lock or an offline storage holds it up."""
+        return self.waits_for not in {None, DiskWait.SURVEY}
 
     @property
     def progress_percent(self) -> int | None:

@@ -21,7 +21,18 @@ class Quota:
     namespace: str
     limits: Mapping[str, int]  # what is not listed is unlimited
     used: Use
+    failed_creates: int = 0  # the part of the used instances that has no charge, but still holds an address
     updated_at_us: int = 0
+
+    @property
+    def charged(self) -> Use:
+        """The use that the counters store."""
+        use = self.used.copy()
+        use["instances"] -= self.failed_creates
+        return use
+
+    def with_failed_creates(self, count: int) -> Self:
+        return replace(self, used=self.charged + Counter(instances=count), failed_creates=count)
 
     def figures(self, change: Mapping[str, int]) -> tuple[DimensionFigure, ...]:
         """Compare only what grows, so that a namespace above one limit can still shrink, or grow in another."""

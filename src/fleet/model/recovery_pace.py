@@ -28,13 +28,26 @@ class Pace:
     ping_seconds: int  # for the answer of a worker
     retry_seconds: int  # after a failed fencing
     probe_seconds: int  # between two reads of the power of a node that must not be switched off
+    probation_seconds: int  # for which a returned node must be healthy before AUTO_RETURN uncordons it
 
 
 NORMAL: Final = Pace(
-    sample_seconds=60, fence_after_seconds=300, check_seconds=10, ping_seconds=5, retry_seconds=30, probe_seconds=60
+    sample_seconds=60,
+    fence_after_seconds=300,
+    check_seconds=10,
+    ping_seconds=5,
+    retry_seconds=30,
+    probe_seconds=60,
+    probation_seconds=900,
 )
 FAST: Final = Pace(
-    sample_seconds=5, fence_after_seconds=15, check_seconds=2, ping_seconds=3, retry_seconds=10, probe_seconds=10
+    sample_seconds=5,
+    fence_after_seconds=15,
+    check_seconds=2,
+    ping_seconds=3,
+    retry_seconds=10,
+    probe_seconds=10,
+    probation_seconds=300,
 )
 PACES: Final = {"normal": NORMAL, "fast": FAST}
 

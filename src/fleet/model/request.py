@@ -262,8 +262,10 @@ class InstanceRequest(StrictModel):
     sleep_after_idle_seconds: Annotated[int, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.OWN] = (
         Field(default=0, ge=0, le=2**31)
     )
-    restart: Annotated[Restart, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = (
-        RestartPolicy.NO
+    restart: Annotated[Restart, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = Field(
+        default=RestartPolicy.NO,
+        description="`on-failure` starts the guest again after a crash or a panic. If left out: `DEFAULT_RESTART`",
+        json_schema_extra=without_default,
     )
     shutdown_seconds: Annotated[
         ShutdownSeconds, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
@@ -504,6 +506,13 @@ def with_pools(request: InstanceRequest, new_disks_pool: str) -> InstanceRequest
     if request.disk_gb and "pool" not in request.model_fields_set:
         values["pool"] = new_disks_pool
     return request.model_copy(update=values)
+
+
+def with_restart(request: InstanceRequest, default_restart: str) -> InstanceRequest:
+    """Give the cluster's policy to a new request that names none. The caller of an external one runs its machine."""
+    if default_restart == RestartPolicy.NO or request.external or "restart" in request.model_fields_set:
+        return request
+    return request.model_copy(update={"restart": RestartPolicy(default_restart)})
 
 
 def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from pydantic import BaseModel
 
 class Fork(Enum):
     INHERITS = auto()
-    ADAPTS = auto()  # `services/operations/fork.py` computes its value
+    ADAPTS = auto()  # `services/operations/creation/fork.py` computes its value
     DROPS = auto()
 
 

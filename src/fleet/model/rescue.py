@@ -12,7 +12,7 @@ FREE_GB: Final = 1  # beyond the image's size, for the tools that the repair nee
 class Rescue:
     """It is stored from the request until the node has removed the temporary disk."""
 
-    operation_id: str
+    operation_id: str = ""  # empty: the ledger has learnt of it from its domain
     image: str
     disk_gb: int
     is_over: bool = False  # only the removal is left, and the guest may run its own system again

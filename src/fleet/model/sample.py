@@ -10,6 +10,10 @@ from fleet.model.hardware import HardwareOffer
 
 GOOD_PROBES_TO_RECOVER = 3
 STORAGE_OFFLINE = "storage_offline"  # a metric that has the cause, and is absent while the storage is online
+NETWORK_PROBLEM = "network_problem"  # a metric that says what cuts guests off or leaves them unfiltered, or is absent
+OFFLINE_NETWORKS = "offline_networks"  # a metric: those without a carrier, separated by commas; or absent
+UNDELETABLE_POOLS = "undeletable_pools"  # a metric: the pools with such leftovers, separated by commas; or absent
+BORROWS_DISKS = "borrows_disks"  # a metric: true if others fill the file systems of its pools, as in a trial; or absent
 HARDWARE_PROBLEMS = "hardware_problems"  # a metric with a sentence for each entry that the node does not offer
 SPINDLES_BUSY = "disk_spindles_busy_ms_per_second"  # a metric: the rotating disks' part of `disk_busy_ms_per_second`
 HUGE_PAGES_MB = "memory_huge_pages_mb"  # a metric: the reserved pages, which ordinary guests cannot use
@@ -19,6 +23,16 @@ IDLE_PAGES_MB = "memory_idle_pages_mb"  # a metric: the unused huge pages, which
 def storage_problem(metrics: Mapping[str, Any]) -> str | None:
     problem = metrics.get(STORAGE_OFFLINE)
     return problem if problem and isinstance(problem, str) else None
+
+
+def network_problem(metrics: Mapping[str, Any]) -> str | None:
+    problem = metrics.get(NETWORK_PROBLEM)
+    return problem if problem and isinstance(problem, str) else None
+
+
+def offline_networks(metrics: Mapping[str, Any]) -> tuple[str, ...]:
+    names = metrics.get(OFFLINE_NETWORKS)
+    return tuple(names.split(",")) if names and isinstance(names, str) else ()
 
 
 def hardware_problems(metrics: Mapping[str, Any]) -> list[str]:

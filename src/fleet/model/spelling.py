@@ -10,6 +10,7 @@ SUGGESTED_MAX: Final = 3
 COMPARED_MAX: Final = 1000  # a comparison is slow, and a fleet can have 10,000 names
 LENGTH_MAX: Final = 100
 _SEPARATORS: Final = re.compile(r"[-_. ]")
+_COUNTERS: Final = re.compile(r"\d+|(?<=[-_. ])[A-Za-z]$")
 
 
 def nearest(name: str, known: Iterable[str], similarity_min: float = 0.6) -> list[str]:
@@ -38,6 +39,12 @@ def nearest(name: str, known: Iterable[str], similarity_min: float = 0.6) -> lis
     return found[:SUGGESTED_MAX]
 
 
+def nearest_but_siblings(name: str, known: Iterable[str]) -> list[str]:
+    """For instances and nodes. `db-2` is no misspelling of `db-1`, and the command may be about to destroy it."""
+    stem = _stem(name)
+    return nearest(name, (other for other in known if _stem(other) != stem or _letters(other) == _letters(name)))
+
+
 def did_you_mean(names: Sequence[str]) -> str:
     """Return the ending of a message: `; did you mean a or b?`, or an empty string."""
     return f"; did you mean {' or '.join(names)}?" if names else ""
@@ -45,6 +52,11 @@ def did_you_mean(names: Sequence[str]) -> str:
 
 def suggestion(name: str, known: Iterable[str], similarity_min: float = 0.6) -> str:
     return did_you_mean(nearest(name, known, similarity_min))
+
+
+def _stem(name: str) -> str:
+    """Replace what counts the members of a series: each number, and a single letter as the last word."""
+    return _letters(_COUNTERS.sub("#", name))
 
 
 def _letters(name: str) -> str:

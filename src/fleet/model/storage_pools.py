@@ -35,6 +35,10 @@ class PoolSample:
     devices: str = ""  # those of its cluster that hold it; see `pool_identity.py`
     has_declared_total: bool = False
     is_full: bool = False  # writes wait for room
+    is_nearly_full: bool = False  # its cluster says so; the room that is left is for the disks that exist
+    has_undeletable: bool = False  # a leftover of that origin
+    has_data_pool: bool = False  # compat(0.4.0): this and the next prevent a rollback to it
+    has_mirrored_disks: bool = False
 
     @property
     def counter(self) -> str:
@@ -45,12 +49,13 @@ class PoolSample:
         """`used_gb` is the value of its counter."""
         if self.offline:
             return 0
+        takes_no_more = self.is_full or self.is_nearly_full
         if self.total_gb is None or self.foreign_gb is None:
-            return used_gb if self.is_full else None
+            return used_gb if takes_no_more else None
         reservation_gb = Decimal(f"{self.reservation_gb:.3f}")
         limit_gb = capacity.limit_disk_gb(self.total_gb, reservation_gb, self.foreign_gb, ratio)
         if self.identity and self.free_gb is not None:  # a full cluster stalls the guests of all nodes
-            return capacity.braked_limit_gb(limit_gb, used_gb, 0 if self.is_full else self.free_gb, reservation_gb)
+            return capacity.braked_limit_gb(limit_gb, used_gb, 0 if takes_no_more else self.free_gb, reservation_gb)
         return limit_gb
 
 

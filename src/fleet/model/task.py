@@ -5,12 +5,14 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final, Self
 
+from fleet.model.task_params import DrainDetails, EvacuationDetails, RebalanceDetails
+
 DEADLINE_SECONDS: Final = 2 * 3600
 DEADLINE_SECONDS_MAX: Final = 30 * 86_400
 PARALLEL: Final = 2  # concurrent migrations from one node, unless a drain asks for another number
 PARALLEL_MAX: Final = 64
+TIMER: Final = "timer"  # who starts an automatic run
 PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
-BLOCKED_ONLY: Final = "blocked_only"  # in the details of an evacuation
 
 
 class TaskKind(StrEnum):
@@ -56,9 +58,10 @@ class Move:
     attempts: int = 0
     retry_at: int = 0
     was_cancel_requested: bool = False  # of its operation; a fence cancels a move without a request
-    disk_wait: str = ""  # of its unfinished operation; it is not stored with the move
+    waits_for: str | None = None  # the `DiskWait` of its operation; it is not stored with the move
+    disk_wait: str = ""  # likewise: that wait in words, until the operation ends
     throttle_percent: int = 0  # likewise
-    details: Mapping[str, Any] = field(default_factory=dict)  # fields of the kind, which the API shows
+    details: Mapping[str, Any] = field(default_factory=dict)  # the API shows them; see `task_params.py`
 
     @property
     def failed_on(self) -> str | None:
@@ -82,8 +85,8 @@ class Task:
     node: str = ""  # empty if the task concerns the whole fleet
     moves: tuple[Move, ...] = ()
     expected_seconds: int | None = None
-    details: Mapping[str, Any] = field(default_factory=dict)  # fields of the kind, which the API shows
-    params: Mapping[str, Any] = field(default_factory=dict)  # state of the kind, which the API hides
+    details: Mapping[str, Any] = field(default_factory=dict)  # the API shows them; see `task_params.py`
+    params: Mapping[str, Any] = field(default_factory=dict)  # the API hides them
     by: str = ""
     reason: str = ""
     state: TaskState = TaskState.PLANNED
@@ -102,12 +105,32 @@ class Task:
     @property
     def is_in_wave(self) -> bool:
         """Whether it is a drain of a maintenance. Such a drain moves no pin, and leaves stopped guests alone."""
-        return "staying" in self.details
+        return DrainDetails.of(self.details).staying is not None
 
     @property
     def is_blocked_only(self) -> bool:
         """Whether it evacuates a node that is cut off from Ceph, but may be on."""
-        return BLOCKED_ONLY in self.details
+        return EvacuationDetails.of(self.details).blocked_only
+
+    @property
+    def is_of_broken_host(self) -> bool:
+        """Whether guests leave a live node: an evacuation if it has lost their storage, a rebalance if a network."""
+        return EvacuationDetails.of(self.details).broken_host
+
+    @property
+    def is_recovery(self) -> bool:
+        """Whether an automatic fencing has started it. Its outage gets no other evacuation, so it never gives up."""
+        return self.kind is TaskKind.EVACUATE and not self.by and not self.is_of_broken_host
+
+    @property
+    def is_relief(self) -> bool:
+        """Whether it relieves nodes under pressure. It is stored as a rebalance."""
+        return RebalanceDetails.of(self.details).relieve
+
+    @property
+    def is_put_back(self) -> bool:
+        """Whether it returns the guests that a maintenance has displaced. It is stored as a rebalance."""
+        return RebalanceDetails.of(self.details).put_back
 
     @property
     def only_waits(self) -> bool:

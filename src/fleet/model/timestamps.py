@@ -17,6 +17,10 @@ def iso(at_us: int | None) -> str | None:
     return moment.isoformat(timespec="microseconds").replace("+00:00", "Z")  # faster than `strftime`
 
 
+def format_minute(at_us: int) -> str:
+    return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%d %H:%M UTC")
+
+
 def format_duration(seconds: int) -> str:
     left = abs(seconds)
     text = "-" if seconds < 0 else ""

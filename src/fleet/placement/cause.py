@@ -20,7 +20,7 @@ from fleet.placement.explain.explanation import abbreviate, all_drops, filters_w
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
-from fleet.placement.stages import backend, failure_reserve, held_room, neighbour_rules, resources
+from fleet.placement.stages import backend, failure_reserve, held_room, neighbour_rules, network_carrier
 from fleet.placement.stages.image import UNREGISTERED
 from fleet.placement.stages.labels import figures as labels_figures
 from fleet.placement.trace import DecisionTrace
@@ -154,7 +154,7 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
         return Cause(stage.refusal, name, sentence=f"node {node} fails {name}: {reason.meaning}")
     if not stage.capacity:
         return Cause("pin_ineligible", name, sentence=f"{sentence}, at stage {name}")
-    if not reason.code.startswith("unknown_") and reason not in {resources.POOL_MISSING, resources.POOL_OFFLINE}:
+    if not reason.code.startswith("unknown_") and reason.code not in explanation.POOL_STATES:
         lacking = explanation.amounts_text(explanation.lacking_on(query, trace.frame, query.pin), query.gpus.profile)
         sentence = f"node {node} has no room: {'it lacks ' + lacking if lacking else reason.meaning}"
     return replace(_of_capacity(name, trace), sentence=sentence)
@@ -228,6 +228,10 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
     if stage == neighbour_rules.NAME:
         at = int(candidates.argmax())
         return f"for example, it would break {neighbour_rules.figures(trace.query, frame, at)['breaks'][0]}"
+    if stage == "network_carrier":
+        at = int(candidates.argmax())
+        offline = ", ".join(network_carrier.needed_offline(trace.query, frame, at))
+        return f"network {offline} has no carrier on {trace.names[at]}"
     if stage == "network_access":
         return f"for example, {trace.steps_by_name()[stage].reason_at(int(candidates.argmax())).meaning}"
     if stage != "placement_rules":

@@ -22,12 +22,14 @@ from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.hardware import PAGE_SIZES_MB, page_size_of, pages_name
 from fleet.model.node import NodeRecord, Offer
-from fleet.model.sample import storage_problem
+from fleet.model.sample import offline_networks, storage_problem
 from fleet.model.stock import Stock
 from fleet.model.supply import Need
 from fleet.placement import columns
 from fleet.placement.columns import (
     ACTIVE,
+    CORDONED,
+    ENABLED,
     LEDGER_AT,
     SAMPLE_AT,
     UNKNOWN,
@@ -64,6 +66,8 @@ class NodeAttributes:
     offline_pools: tuple[tuple[str, str], ...] = ()  # likewise: further pools, each with the cause
     pressed_for: tuple[str, ...] = ()  # the causes of its pressure
     held_for: tuple[str, ...] = ()
+    nearly_full_pools: tuple[str, ...] = ()
+    offline_networks: tuple[str, ...] = ()  # those without a carrier, by its last sample
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
@@ -80,6 +84,8 @@ class NodeAttributes:
             offline_pools=tuple(sorted((name, pool.offline) for name, pool in pools.items() if pool.offline)),
             pressed_for=pressure.causes_of(node.metrics),
             held_for=node.held_for,
+            nearly_full_pools=tuple(sorted(name for name, pool in pools.items() if pool.is_nearly_full)),
+            offline_networks=offline_networks(node.metrics),
         )
 
     def awaits_worker(self) -> bool:
@@ -366,6 +372,13 @@ class FleetColumns:
             return self
         ledger = self.ledger.copy()
         ledger[LEDGER_AT["limit_memory_mb"], at] = capacity.lowered_limit_mb(limit, loss_mb)
+        return replace(self, ledger=ledger)
+
+    def with_open(self, names: Iterable[str]) -> FleetColumns:
+        """Return the fleet in which these nodes are not cordoned."""
+        ledger = self.ledger.copy()
+        named = [self.nodes.index[name] for name in names if name in self.nodes.index]
+        ledger[LEDGER_AT["scheduling"], self.mask(named) & (self.counter("scheduling") == CORDONED)] = ENABLED
         return replace(self, ledger=ledger)
 
     def after(self, *taken: LocalCharge) -> FleetColumns:

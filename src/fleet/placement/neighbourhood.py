@@ -1,7 +1,7 @@
 """What a change of one instance does to the constraints of the others (docs/adr/0011).
 
 A **watcher** is an instance whose constraints refer to the tags of other instances. The **area** of a search is the
-watcher's node, or that node's group for a rule with `within`. Instances and watchers are indexed by area, so judging a
+watcher's node, or its topology for a rule with `within`. Instances and watchers are indexed by area, so judging a
 change costs nothing for those that are far from it.
 """
 
@@ -20,7 +20,7 @@ from fleet.placement.instances import InstanceRecord
 from fleet.placement.rules import Constraints, holding
 
 Arrives = Callable[[Search, int], Any]  # whether a search from a node finds a changed instance: a flag, or a mask
-_Key = tuple[str, Tag, str | None, int | str]  # namespace, tag, `within`, and the node's index or the group's name
+_Key = tuple[str, Tag, str | None, int | str]  # namespace, tag, `within`, and a node's index or a topology's name
 
 
 def _no_arrival(_search: Search, _at: int) -> bool:
@@ -211,7 +211,7 @@ class _Scope:
     arrives: Arrives
 
     def finding(self, tags: Mapping[str, str | None], within: str | None) -> Any:
-        if within is not None and not self.grouped(within):
+        if within is not None and not self.in_topology(within):
             return np.False_
         search = Search(frozenset(tags.items()), within)
         is_there = any(uuid not in self.hidden for uuid in self.neighbourhood.search(self.watcher, search, self.at))
@@ -220,5 +220,5 @@ class _Scope:
     def labelled(self, labels: Mapping[str, str]) -> Any:
         return np.bool_(labels.items() <= self.neighbourhood.nodes.attributes[self.at].labels.items())
 
-    def grouped(self, within: str) -> Any:
+    def in_topology(self, within: str) -> Any:
         return np.bool_(within in self.neighbourhood.nodes.attributes[self.at].labels)

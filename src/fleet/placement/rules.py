@@ -35,11 +35,11 @@ class Scope(Protocol):
     """The three questions that constraints ask about nodes."""
 
     def finding(self, tags: Mapping[str, str | None], within: str | None) -> Mask:
-        """Return where an instance with all these tags is on the node, or in its group."""
+        """Return where an instance with all these tags is on the node, or in its topology."""
 
     def labelled(self, labels: Mapping[str, str]) -> Mask: ...
 
-    def grouped(self, within: str) -> Mask: ...
+    def in_topology(self, within: str) -> Mask: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class RuleScope:
     def labelled(self, labels: Mapping[str, str]) -> Mask:
         return self.frame.nodes.carrying(labels)
 
-    def grouped(self, within: str) -> Mask:
+    def in_topology(self, within: str) -> Mask:
         return self.frame.nodes.labelled(within).has_value()
 
 
@@ -76,8 +76,8 @@ def satisfying(rule: Node, scope: Scope) -> Mask:
     has = scope.labelled(rule.tags) if rule.resource is Resource.METAL_SERVER else scope.finding(rule.tags, rule.within)
     if rule.operator is Operator.HAS:
         return has
-    # A node without the `within` label fails both operators, because its group is unknown.
-    return ~has if rule.within is None else ~has & scope.grouped(rule.within)
+    # A node without the `within` label fails both operators, because its topology is unknown.
+    return ~has if rule.within is None else ~has & scope.in_topology(rule.within)
 
 
 def holding(clause: Clause, scope: Scope) -> Mask:
@@ -119,7 +119,7 @@ class Constraints:
         return tuple(sorted({key for key, _ in instance_pairs(self.rules)}.union(entry.key for entry in entries)))
 
     @cached_property
-    def group_keys(self) -> tuple[str, ...]:
+    def topology_keys(self) -> tuple[str, ...]:
         return within_keys(self.rules)
 
     @property

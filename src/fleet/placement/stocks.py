@@ -62,6 +62,12 @@ def offline(frame: FleetColumns, needs: Sequence[Need]) -> Mask:
     return frame.nodes.coded("offline_pools").where(lambda causes: any(pool in pools for pool, _ in causes))
 
 
+def nearly_full(frame: FleetColumns, need: Need) -> Mask:
+    """Return the nodes that report the storage pool of the need as nearly full."""
+    pool = storage_pools.pool_of(need.name)
+    return frame.nodes.coded("nearly_full_pools").where(lambda pools: pool in pools)
+
+
 def applying(frame: FleetColumns, need: Need) -> Mask:
     """Return the nodes on which a need is `Stock.applicable`."""
     if not need.only_with:

@@ -1,6 +1,7 @@
 """Whether Redis would go on without a host, as its sentinels see it now."""
 
 import socket
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -28,6 +29,7 @@ class SentinelView:
     is_primary_up: bool
     votes_needed: int  # for a failover
     promotable: Sequence[Address] | None  # None: the account may not list the replicas
+    lost_replicas: Sequence[Address] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +60,10 @@ def read(client: redis.Redis) -> Redundancy:
         return Redundancy(sentinels=dict(zip(map(_address_of, sentinels), views, strict=True)))
 
 
+def uses_tls(client: redis.Redis) -> bool:
+    return issubclass(client.connection_pool.connection_class, redis.SSLConnection)
+
+
 def why_stops_without(redundancy: Redundancy, host: str) -> str | None:
     """Return why Redis would not go on by itself without a host, which may be down already."""
     if not any(address.is_on(host) for address in redundancy.addresses):
@@ -82,8 +88,20 @@ def why_stops_without(redundancy: Redundancy, host: str) -> str | None:
     return None
 
 
+def lost_servers(redundancy: Redundancy) -> list[Address]:
+    """Return the servers that are down or do not replicate, as most of the answering sentinels see it."""
+    views = [view for view in redundancy.sentinels.values() if view]
+    votes = Counter[Address]()
+    for view in views:
+        votes.update(view.lost_replicas)
+        if not view.is_primary_up:
+            votes[view.primary] += 1
+    return sorted(address for address, count in votes.items() if 2 * count > len(views))
+
+
 def _view(service: str, sentinel: Any) -> SentinelView | None:
     promotable = None
+    replicas = []
     try:
         primary = sentinel.sentinel_masters().get(service)
         if primary is None:
@@ -102,12 +120,25 @@ def _view(service: str, sentinel: Any) -> SentinelView | None:
         is_primary_up=not primary["is_sdown"],
         votes_needed=max(primary["quorum"], majority),
         promotable=promotable,
+        lost_replicas=[
+            Address(replica["ip"], replica["port"])
+            for replica in replicas
+            # Without a primary, no replica has a link.
+            if not (_is_up(replica) if primary["is_sdown"] else _follows(replica))
+        ],
     )
 
 
 def _is_promotable(replica: Mapping[str, Any]) -> bool:
-    is_up = not (replica["is_sdown"] or replica["is_disconnected"])
-    return is_up and replica["master-link-status"] == "ok" and int(replica["slave-priority"]) > 0
+    return _follows(replica) and int(replica["slave-priority"]) > 0
+
+
+def _follows(replica: Mapping[str, Any]) -> bool:
+    return _is_up(replica) and replica["master-link-status"] == "ok"
+
+
+def _is_up(replica: Mapping[str, Any]) -> bool:
+    return not (replica["is_sdown"] or replica["is_disconnected"])
 
 
 def _address_of(client: redis.Redis) -> Address:

@@ -34,3 +34,6 @@ class Blocklist(Protocol):
         """Replace any entry in that slot."""
 
     def remove(self, entry: Entry) -> None: ...
+
+    def require_changeable(self) -> None:
+        """Try an addition and a removal that cut no client off."""

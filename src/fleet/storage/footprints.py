@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.model.driver_errors import refused
-from fleet.model.leftovers import Footprint
+from fleet.model.leftovers import Footprint, is_undeletable
 from fleet.model.units import MIB
 from fleet.storage.files import files_in
 
@@ -54,6 +54,10 @@ def guests_occupied_mb(folder: str) -> int:
                 with suppress(FileNotFoundError):
                     blocks += file.stat().st_blocks
     return blocks * 512 // MIB
+
+
+def has_undeletable(folder: str) -> bool:
+    return any(is_undeletable(path.name) for path in Path(folder).iterdir())
 
 
 def require_unchanged(path: Path, stamp: str) -> None:

@@ -67,8 +67,8 @@ class Markers:
             missing = [name for name in names if shared and not self.volumes.find(name)]
         if missing and (self.has_disk() or self.foreign_keys()):  # the folder is there, so the mount is hardly at fault
             raise refused(
-                f"the file of disk {missing[0]} is missing; put it back, or if the guest's node has it, "
-                f"check that both nodes mount the same storage for pool {self.volumes.pool}"
+                f"the file of disk {missing[0]} is missing; {self.volumes.way_back(missing[0])}, or if the guest's "
+                f"node has it, check that both nodes mount the same storage for pool {self.volumes.pool}"
             )
         if missing:
             raise self._not_shared()

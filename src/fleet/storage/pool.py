@@ -11,6 +11,9 @@
 Getting one of these objects does no I/O. A pool that fails raises OSError, and never reports a disk as absent. Any
 method but `require_online` may block, so callers ask that first. A change can be repeated after a kill, unless its
 docstring says otherwise.
+
+Another program can keep a pool from removing something, as with an RBD snapshot or an immutable file. `delete_all`,
+`Aside.delete` and `Staging.remove` then set it aside as an `undeletable` leftover, and succeed.
 """
 
 from abc import ABC, abstractmethod
@@ -229,6 +232,10 @@ class GuestVolumes(ABC):
     @abstractmethod
     def exists(self, volume: Volume) -> bool: ...
 
+    def way_back(self, name: str, volume: Volume | None = None) -> str:
+        """Tell the operator how to bring back this missing disk. `volume` is that of the domain, if there is one."""
+        return "put it back"
+
     @abstractmethod
     def is_restored(self, volume: Volume) -> bool:
         """Whether a root disk comes from a snapshot, and so no longer from its image."""
@@ -252,9 +259,12 @@ class GuestVolumes(ABC):
     def require_room(self, size_bytes: int, reserved_bytes: int, content: str) -> None:
         """REFUSED if so much data would use the reserved space. The message names the `content`."""
 
+    def require_writable(self, name: str | None = None) -> None:  # noqa: B027 - only a mirrored pool has replicas
+        """REFUSED if this disk, or any disk without a name, is a replica that only another site may change."""
+
     @abstractmethod
     def require_unused(self, name: str | None = None) -> None:
-        """DISK_LOCKED if a process on any host has this disk open, or any disk without a name."""
+        """DISK_LOCKED if a process on any host has this disk open, or any disk without a name, or has locked it."""
 
     @abstractmethod
     def delete(self, name: str) -> None: ...
@@ -389,6 +399,10 @@ class Pool(ABC):
     @abstractmethod
     def guests_mb(self) -> int:
         """Return what the guests of all nodes occupy, without what was set aside."""
+
+    @abstractmethod
+    def has_undeletable(self) -> bool:
+        """For sf-resources, after a `probe`: whether there is such a leftover. The answer may be five minutes old."""
 
     @abstractmethod
     def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:

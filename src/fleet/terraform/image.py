@@ -12,7 +12,7 @@ from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.terraform.attributes import NUMBER, TEXT, Argument, Change, State, is_known, output
-from fleet.terraform.problems import exists_already, reporting
+from fleet.terraform.problems import exists_already, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
 
 DIGEST_OF: Final = {"source": "sha256", "initrd": "initrd_sha256"}
@@ -84,6 +84,7 @@ class ImageResource(FleetResource):
             if self._find(planned["name"]) is None:
                 raise
             raise exists_already(refusal, planned["name"]) from None
+        warn(ctx.diagnostics, image.warnings)
         if image.has_copy is False:
             ctx.diagnostics.add_warning(NO_COPY, f"To give it one: fleet image upload {image.name} FILE")
         return applied(planned, _state_of(image))

@@ -84,7 +84,7 @@ class InstanceResource(FleetResource):
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
         plan.private = json.dumps({name: prior[name] for name in ("id", "name", "protected")}).encode()
-        if "fixed_addresses" in plan.replaced_by and _only_follow_networks(prior, plan.state):
+        if "fixed_addresses" in plan.replaced_by and _keeps_interfaces(prior, plan.state):
             plan.replaced_by.remove("fixed_addresses")
         undecided = [name for name in plan.replaced_by if not is_known(config[name])]
         plan.replaced_by = [name for name in plan.replaced_by if name not in undecided]
@@ -108,6 +108,7 @@ class InstanceResource(FleetResource):
         _require_possible(prior, plan)
         data_disks.require_possible(prior, plan.state)
         self._plan_networks(prior, plan)
+        _plan_addresses(prior, plan)
         if lost := data_disks.describe(data_disks.removed(prior, plan.state)):
             summary = f"instance {prior['name']} loses all data on {lost}"
             plan.warnings[summary] = "The apply deletes each disk that data_disks does not name. That cannot be undone."
@@ -404,16 +405,35 @@ def _state_of(instance: Instance) -> State:
     }
 
 
-def _only_follow_networks(prior: State, planned: State) -> bool:
-    """Whether `fixed_addresses` differs only for the names that `networks` gains or loses."""
-    if not is_known(planned["fixed_addresses"]) or planned["networks"] == prior["networks"]:
+def _keeps_interfaces(prior: State, planned: State) -> bool:
+    """Whether each interface that stays keeps its named MAC address, and some fixed address if it has one."""
+    if not is_known(planned["fixed_addresses"]):
         return False
     if not is_known(planned["networks"]):
         return True  # the apply plans again
+    old, new = _named_on_kept_networks(prior, planned, "addresses")
+    loses_all = any(old[name]["addresses"] and not new[name]["addresses"] for name in old)
+    return not loses_all and instance_arguments.FIXED_ADDRESSES.is_same(*_named_on_kept_networks(prior, planned, "mac"))
+
+
+def _plan_addresses(prior: State, plan: Plan) -> None:
+    if not _are_known(plan.state["networks"], plan.state["fixed_addresses"]):
+        plan.state["addresses"] = Unknown
+    elif not instance_arguments.FIXED_ADDRESSES.is_same(*_named_on_kept_networks(prior, plan.state, "addresses")):
+        plan.state["addresses"] = Unknown
+        if prior["state"] != "stopped":
+            summary = f"instance {prior['name']} must be stopped to get another address"
+            plan.warnings[summary] = f"Otherwise the apply fails: fleet instance stop {prior['id']} --wait"
+
+
+def _named_on_kept_networks(prior: State, planned: State, key: str) -> tuple[State, State]:
+    """Return `fixed_addresses` before and after, with only this key."""
     kept = set(prior["networks"]).intersection(without_nulls(planned["networks"]))
-    old = {name: prior["fixed_addresses"].get(name) for name in kept}
-    new = {name: planned["fixed_addresses"].get(name) for name in kept}
-    return instance_arguments.FIXED_ADDRESSES.is_same(old, new)
+
+    def named(fixed_addresses: State) -> State:
+        return {name: {key: (fixed_addresses.get(name) or {}).get(key)} for name in kept}
+
+    return named(prior["fixed_addresses"]), named(planned["fixed_addresses"])
 
 
 def _are_known(*values: Any) -> bool:

@@ -205,6 +205,7 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
         for argument in ARGUMENTS
         if argument.name in REQUESTED and values.get(argument.name, argument.default) != argument.default
     }
+    given.setdefault("restart", "no")  # the plan has promised this, whatever the cluster's DEFAULT_RESTART is
     if given.get("data_disks") == []:  # compat(0.2.0): it refuses even an empty list
         del given["data_disks"]
     return _with_placement(given)

@@ -23,6 +23,10 @@ SETTINGS: Final = (
     _setting("gateway", TEXT, "The guests' default router", ""),
     _setting("dns", TEXTS, "Name servers", []),
     _setting("range", TEXT, "The addresses that fleet gives to guests: `FIRST-LAST`", ""),
+    _setting("second_subnet", TEXT, "A subnet of the other IP version", ""),
+    _setting("second_gateway", TEXT, "The default router in the second subnet", ""),
+    _setting("second_range", TEXT, "The range in the second subnet", ""),
+    _setting("exclude", TEXTS, "Addresses and ranges that fleet keeps back", []),
     _setting("namespaces", TEXTS, "Only these can join it; default: all", []),
     _setting("filter", BOOLEAN, "With a range: new guests send only from their own addresses", default=True),
 )
@@ -41,8 +45,10 @@ class NetworkResource(FleetResource):
     def create(self, ctx: CreateContext, planned: State) -> State:
         networks = self.connection.client.networks
         name = planned["name"]
+        # compat(0.4.0): its API refuses the newer settings, even empty ones.
+        settings = {setting: value for setting, value in _settings_of(planned).items() if value not in (None, [])}
         try:
-            network = networks.create(name, node_network=planned["node_network"], **_settings_of(planned))
+            network = networks.create(name, node_network=planned["node_network"], **settings)
         except Conflict as refusal:
             if networks.find(name) is None:
                 raise
@@ -81,5 +87,5 @@ def _settings_of(state: State) -> dict[str, Any]:
 
 
 def _state_of(network: Network) -> State:
-    settings = {setting.name: setting.wanted(network.raw) for setting in SETTINGS}
+    settings = {setting.name: setting.wanted(vars(network)) for setting in SETTINGS}
     return {"id": network.name, "name": network.name, "node_network": network.node_network, **settings}

@@ -25,14 +25,18 @@ from urllib.parse import quote
 
 import yaml
 
+from fleet.agent.sampler import PROBE_SECONDS
 from fleet.client import Client
 from fleet.config.keys import KEYS
+from fleet.config.notify_file import read_notify_file
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
+from fleet.model.sample import GOOD_PROBES_TO_RECOVER
 from fleet.queue.connection import connect, ping
+from fleet.services.notifications import sending
 from fleet.trial import simulated_provider
 from fleet.trial.embedded_ceph.cluster import POOL, EmbeddedCeph, holds_cluster
 from fleet.trial.embedded_ceph.programs import fetch_with_ceph
@@ -47,11 +51,13 @@ CEPH: Final = "ceph"  # the name of its folder, of the hosts' pool, and of their
 CEPH_GB_MIN: Final = 4
 CEPH_GB_MAX: Final = 200
 UNPACKED_REDIS: Final = "root/usr/bin/redis-server"  # among the packages of the real hosts
+RECOVERY_SECONDS: Final = 3 * GOOD_PROBES_TO_RECOVER * PROBE_SECONDS  # a slow probe begins the count anew
 SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
 FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "snapshots", "tmp")
-FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", power_switch.AGENT, power_switch.FENCE_FILE)
+NOTIFY_FILE: Final = "notify"
+FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", NOTIFY_FILE, power_switch.AGENT, power_switch.FENCE_FILE)
 STATE_NAMES: Final = (*FILES, "redis.sock", CEPH, *DATABASE_FILES, *FOLDERS)
 
 
@@ -89,6 +95,7 @@ class LocalControlPlane:
     ceph: bool = False  # the real hosts keep new disks in an embedded Ceph; the state folder remembers it
     core_per_host: bool = False  # the guests of each real host share one core
     simulated: Sequence[Mapping[str, Any]] = ()  # entries of a simulated-nodes file
+    notify: Sequence[str] = field(default=(), repr=False)  # lines of NOTIFY_FILE
     reset: bool = False
     workers: bool = True
     reconciler: bool = True
@@ -184,6 +191,7 @@ class LocalControlPlane:
                     KEYS[name].parser.read(url)
             except ValueError as error:  # the message omits the URL, which may contain a password
                 raise StartFailed(f"{name} {error}; accepted: {KEYS[name].parser.accepted}") from error
+        notify_file = self._write_notify_file()
         if self.redis_url:
             ping(connect(self.redis_url))
         if self.real_hosts and (self.ceph or holds_cluster(self.state / CEPH)):
@@ -225,6 +233,8 @@ class LocalControlPlane:
             "NODE_RAM_RESERVATION_GB": "1.0",
             "NODE_DISK_RESERVATION_GB": "5.0",
         }
+        if self.notify:
+            own["NOTIFY_FILE"] = str(notify_file)
         if self.packages:
             own["FENCE_FILE"] = str(power_switch.write_fence_file(self.state))
         if self.packages and (self.packages / UNPACKED_XTERM).is_dir():
@@ -237,6 +247,21 @@ class LocalControlPlane:
         self._await_server("sf-api", lambda: _ready(self.port) and key_file.exists())
         self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")
         return shared
+
+    def _write_notify_file(self) -> Path:
+        path = self.state / NOTIFY_FILE
+        path.unlink(missing_ok=True)
+        if not self.notify:
+            return path
+        path.touch(mode=0o600)
+        path.write_text("".join(f"{line}\n" for line in self.notify), errors="surrogateescape")
+        try:
+            problems = sending.all_problems(read_notify_file(str(path)))
+        except sending.ChildFailed as failure:
+            raise StartFailed(f"--notify could not be checked: {failure}") from None
+        if problems:
+            raise StartFailed("\n".join(f"--notify number {problem.line}: {problem.reason}" for problem in problems))
+        return path
 
     def _start_ceph(self, stack: ExitStack) -> None:
         try:
@@ -348,18 +373,25 @@ class LocalControlPlane:
         """A host of an earlier start is still `active`, so it must replace the sample whose time is given."""
 
         def without_sample() -> dict[str, str]:
-            active = {
+            sampled = {
                 node["name"]
                 for node in caller.get_all("/nodes")
-                if node["state"] == "active" and node["sample_at"] != earlier_samples.get(node["name"], "")
+                if node["state"] in {"active", "error"} and node["sample_at"] != earlier_samples.get(node["name"], "")
             }
-            return {name: name if name in self._host_commands else "sf-resources-simulated" for name in names - active}
+            return {name: name if name in self._host_commands else "sf-resources-simulated" for name in names - sampled}
+
+        def in_error() -> dict[str, str]:
+            failed = {node["name"] for node in caller.get_all("/nodes") if node["state"] == "error"}
+            return {f"{name} ({_failed_probes(caller, name)})": name for name in self._host_commands if name in failed}
 
         def without_worker() -> dict[str, str]:
             served = {node["name"] for node in caller.get_all("/nodes") if node["worker"]}
             return {name: name for name in self._host_commands if name not in served}
 
         self.processes.await_start("send a first sample", without_sample, self.progress)
+        # A disk that others keep busy fails a probe. The idle host then needs several good probes in a row.
+        goal = f"pass {GOOD_PROBES_TO_RECOVER} write probes"
+        self.processes.await_start(goal, in_error, self.progress, idle_seconds=RECOVERY_SECONDS)
         # A create passes over a real host until its worker has reported, which can be after its first sample.
         self.processes.await_start("send a worker's first report", without_worker, self.progress)
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
@@ -376,6 +408,13 @@ class LocalControlPlane:
             return late
 
         self.processes.await_start(f"report the pool {CEPH}", without_pool, self.progress)
+
+
+def _failed_probes(caller: Client, node: str) -> str:
+    """Only the event of the node's change to `error` has the cause."""
+    change = next(caller.nodes.events(node, level="error", message="node state changed", newest_first=True), None)
+    causes = [cause for path, cause in change.payload.items() if path not in {"from", "to"}] if change else []
+    return "; ".join(causes) or "in state error"
 
 
 def _register_image(caller: Client, packages: Path) -> None:

@@ -51,11 +51,14 @@ def run(
     core_per_host: Annotated[
         bool, typer.Option("--core-per-host", help="Confine the guests of each real node to one core")
     ] = False,
+    notify: Annotated[
+        list[str] | None, typer.Option(metavar="URL", help="Send notifications to this URL of Apprise; repeatable")
+    ] = None,
 ) -> None:
     """Start everything and stay up until Ctrl-C or SIGTERM."""
     urls = {"database_url": database_url, "redis_url": redis_url}
     host_options = {"real_hosts": hosts, "shared_storage": shared_storage, "ceph": ceph, "core_per_host": core_per_host}
-    with running(0, state=state, port=port, reset=reset, **host_options, **urls) as plane:
+    with running(0, state=state, port=port, reset=reset, notify=notify or (), **host_options, **urls) as plane:
         (state / "env.sh").write_text(
             f'export PATH={quote(str(Path(sys.executable).parent))}:"$PATH"\n'
             f"export FLEET_URL={plane.url}\n"
@@ -80,6 +83,8 @@ def run(
         show(f"  fleet instance create db --cpus 8 --memory 32G --disk 20G{pool} --dedicated --wait")
         show(f"  fleet explain --cpus 60 --memory 4G{pool}")
         show("  fleet ctl audit")
+        if notify:
+            show("  fleet notify test")
         if not plane.packages:
             echo(console(), f"No real guest can run, because all nodes are simulated: {why_no_hosts(plane)}", "yellow")
         show("Ctrl-C stops everything and powers off the guests. Instances are kept.\n")

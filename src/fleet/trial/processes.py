@@ -27,6 +27,9 @@ SLOW_POLL_SECONDS: Final = 0.5
 LOG_LINES_SHOWN: Final = 25
 LATE_LOG_LINES_SHOWN: Final = 3
 NAMES_SHOWN_MAX: Final = 5
+WORKING: Final = frozenset(
+    {psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP}
+)  # running includes waiting for a processor
 
 
 class StartFailed(Exception):
@@ -60,13 +63,20 @@ def interrupt_on_signals(*, deferred: bool = False) -> Iterator[list[int]]:
             signal.signal(number, handler)
 
 
-def _is_working(pid: int) -> bool:
-    """The kernel also calls a process running while it waits for a processor."""
+def _activities(pid: int) -> list[tuple[str, str]]:
+    """Return the name and the state of a process, and those of its descendants."""
+    family = []
     with suppress(psutil.Error):
         parent = psutil.Process(pid)
-        family = (parent, *parent.children(recursive=True))
-        return any(process.status() in {psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP} for process in family)
-    return False
+        family = [parent, *parent.children(recursive=True)]
+    activities: list[tuple[str, str]] = []
+    for process in family:
+        with suppress(psutil.Error):  # it has just ended
+            # A daemon's main thread sleeps while another thread waits for the disk.
+            states = (psutil.Process(thread.id).status() for thread in process.threads())
+            state = next((state for state in states if state in WORKING), process.status())
+            activities.append((process.name(), state))
+    return activities
 
 
 def _dying_with_parent(command: Sequence[str]) -> list[str]:
@@ -132,12 +142,21 @@ class Processes:
                 raise StartFailed(f"timed out after {seconds:.0f} s waiting until {goal}.{logs}")
             time.sleep(POLL_SECONDS)
 
-    def await_start(self, goal: str, late: Callable[[], Mapping[str, str]], progress: Callable[[str], None]) -> None:
+    def await_start(
+        self,
+        goal: str,
+        late: Callable[[], Mapping[str, str]],
+        progress: Callable[[str], None],
+        *,
+        idle_seconds: float = 0.0,
+    ) -> None:
         """Poll `late`, which returns what has not reached the goal yet, each with the child that is to get it there.
 
         A busy machine is slow but not broken, so only time without progress counts towards `STALLED_SECONDS_MAX`.
         Progress is that less is late, or that one of those children runs or waits for a processor or a disk.
+        `idle_seconds` is the time that they must spend without such progress, as between periodic probes.
         """
+        stalled_max = STALLED_SECONDS_MAX + idle_seconds
         started = time.monotonic()
         next_note = NOTE_SECONDS
         stalled = 0.0
@@ -150,10 +169,10 @@ class Processes:
             if len(waiting) < fewest:
                 fewest = len(waiting)
                 stalled = 0.0
-            if stalled >= STALLED_SECONDS_MAX or waited >= START_SECONDS_MAX:
-                cause = "nothing is happening" if stalled >= STALLED_SECONDS_MAX else "the machine may be too busy"
-                logs = "".join(self._log_tail(name, LATE_LOG_LINES_SHOWN) for name in children)
-                raise StartFailed(f"gave up after waiting {waited:.0f} s for {problem}; {cause}.{logs}")
+            if stalled >= stalled_max or waited >= START_SECONDS_MAX:
+                cause = "nothing is happening" if stalled >= stalled_max else "the machine may be too busy"
+                details = "".join(map(self._where_it_stands, children))
+                raise StartFailed(f"gave up after waiting {waited:.0f} s for {problem}; {cause}.{details}")
             if waited >= next_note:
                 progress(f"still waiting for {problem} ({waited:.0f} s; load average {os.getloadavg()[0]:.0f})")
                 next_note = waited + NOTE_SECONDS
@@ -161,8 +180,16 @@ class Processes:
                 time.sleep(POLL_SECONDS)
                 continue
             time.sleep(SLOW_POLL_SECONDS)
-            if not any(_is_working(self.children[name].pid) for name in children):
+            states = {state for name in children for _, state in _activities(self.children[name].pid)}
+            if states.isdisjoint(WORKING):
                 stalled += SLOW_POLL_SECONDS
+
+    def _where_it_stands(self, name: str) -> str:
+        """A host writes to its own log only when a service ends. Each of its daemons has a log `HOST-DAEMON`."""
+        processes = ", ".join(f"{program} ({state})" for program, state in _activities(self.children[name].pid))
+        logs = [name, *sorted(log.stem for log in self._state.glob(f"log/{name}-*.log"))]
+        tails = "".join(self._log_tail(log, LATE_LOG_LINES_SHOWN) for log in logs)
+        return f"\nThe processes of {name}: {processes}{tails}"
 
     def require_running(self) -> None:
         for name, child in self.children.items():

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from tests.compat.scenario.driver import DAY_SECONDS, DEAD_SECONDS, SMALL, WORKING, Scenario
-from tests.e2e.served import METRICS, As
+from tests.support.api.served import METRICS, As
 
 TEN_YEARS_SECONDS = 3650 * DAY_SECONDS
 A100 = "NVIDIA A100-SXM4-40GB"

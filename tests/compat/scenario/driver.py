@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from tests.e2e.served import METRICS, As, Served, clean_environment
 from tests.servers import wait_until
-from tests.support.fence_agents import StandInAgent
-from tests.support.fleet_setup import execute
-from tests.support.forked_daemons import ForkedDaemon
+from tests.support.api.served import METRICS, As, Served, clean_environment
+from tests.support.hosts.fence_agents import StandInAgent
+from tests.support.ledger.fleet_setup import execute
+from tests.support.programs.forked_daemons import ForkedDaemon
 
 WAIT_SECONDS_MAX = 120
 POLL_SECONDS = 0.1

@@ -1,7 +1,7 @@
 """Custom resources, cores, huge pages, devices, storage pools and data disks, and the quotas on them."""
 
 from tests.compat.scenario.driver import Scenario
-from tests.e2e.served import As
+from tests.support.api.served import As
 
 POOLS = {"bulk": {"size_gb": 500}, "ceph": {"size_gb": 2000, "storage": "ceph-1"}}
 HARDWARE = {

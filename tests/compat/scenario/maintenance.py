@@ -1,7 +1,7 @@
 """A maintenance that is left in its first wave, with a node `patch-STATE` in each state."""
 
 from tests.compat.scenario.driver import Scenario, terminating, wait_for
-from tests.e2e.served import METRICS
+from tests.support.api.served import METRICS
 
 PATCHED = {"patch": "yes"}
 WITH_PINNED_GUEST = ("patch-finished", "patch-ready", "patch-draining", "patch-skipped")

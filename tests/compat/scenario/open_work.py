@@ -3,8 +3,8 @@
 from fleet.ledger.capacity.cluster import now_us
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, run_to_end, terminating, wait_for
 from tests.compat.scenario.snapshots import ON_KEEPER, upload_import
-from tests.e2e.served import As
-from tests.support.fleet_setup import rows
+from tests.support.api.served import As
+from tests.support.ledger.fleet_setup import rows
 
 MIGRATIONS = ("to-prepare", "to-copy", "cancelled-copy", "unreported-copy", "to-settle", "to-clean")
 OWN_NODES = {

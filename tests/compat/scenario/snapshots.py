@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from fleet.ledger.capacity.cluster import now_us
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating, wait_for
-from tests.e2e.served import As
-from tests.support.fleet_setup import execute
+from tests.support.api.served import As
+from tests.support.ledger.fleet_setup import execute
 
 ON_KEEPER = {"node": "keeper"}
 

@@ -3,11 +3,11 @@
 from decimal import Decimal
 
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.sample import SampleIn
 from tests.compat.scenario.driver import SMALL, Scenario
 from tests.compat.scenario.equipment import POOLS
-from tests.e2e.served import METRICS
+from tests.support.api.served import METRICS
 
 LABELS = {"own": "shop"}
 NETWORK = {"subnet": "10.20.0.0/24", "gateway": "10.20.0.1", "dns": ["10.20.0.2"], "range": "10.20.0.10-10.20.0.50"}

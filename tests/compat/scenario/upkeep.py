@@ -2,7 +2,7 @@
 
 from fleet.model.features import Feature
 from tests.compat.scenario.driver import DAY_SECONDS, DEAD_SECONDS, Scenario, wait_for
-from tests.e2e.served import METRICS, As
+from tests.support.api.served import METRICS, As
 
 SWAPPING = {
     **METRICS,

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.served import Served
-from tests.support.browser import Page, open_page
+from tests.support.api.served import Served
+from tests.support.programs.browser import Page, open_page
 
 
 @pytest.fixture(scope="module")

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from tests.e2e.served import As, Names
-from tests.support.browser import Page
+from tests.support.api.served import As, Names
+from tests.support.programs.browser import Page
 
 MARKUP = "<b>bold</b>"
 HOLD_THE_NEXT_POST = """{

@@ -5,9 +5,9 @@ import re
 import pytest
 
 from fleet.api.routers.page import ROOT
-from tests.e2e.served import As, Names, Served
 from tests.e2e.web.steps import HOLD_THE_NEXT_POST, reserve, sign_in_to_new_namespace
-from tests.support.browser import Page
+from tests.support.api.served import As, Names, Served
+from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 

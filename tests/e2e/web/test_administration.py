@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.e2e.served import As, Names, Served
 from tests.e2e.web.steps import MARKUP, reserve
-from tests.support.browser import Page
+from tests.support.api.served import As, Names, Served
+from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 

@@ -8,10 +8,10 @@ import pytest
 from fleet.cli.commands.instance import create
 from fleet.cli.field_names import API_NAMES
 from fleet.cli.flags import spread
-from tests.e2e.served import As, Names, Served
 from tests.e2e.web.steps import MARKUP
 from tests.hypervisor.image_files import digest, qcow2
-from tests.support.browser import Page
+from tests.support.api.served import As, Names, Served
+from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 
@@ -84,7 +84,13 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
 
     page.sees(f"The instance was placed on {node}")
     assert page.texts(".chip") == [f"note={MARKUP}"]
-    assert page.texts(".title button, td button") == ["Update", "Delete"]
+    assert page.texts(".title button:not([aria-disabled]), td button") == [
+        "Start",
+        "Stop",
+        "Reboot",
+        "Update",
+        "Delete",
+    ]
     assert page.fits()
     (made,) = admin.get(f"/instances?namespace={namespace}").json()["items"]
     assert (made["name"], made["node"], made["memory_mb"]) == ("shop", node, 512)
@@ -158,6 +164,8 @@ def test_admin_uploads_an_image_that_a_tenant_can_only_use(
     page.fill("Firmware", "uefi")
     page.activate("Upload")
 
+    page.sees("has no boot sector")
+    page.activate("Close")
     page.sees(digest(content))
     assert page.texts(".title button") == ["Create instance", "Remove"]
     assert admin.get(f"/images/{name}").json()["firmware"] == "uefi"
@@ -190,3 +198,12 @@ def test_form_asks_for_an_image_and_shows_keys_and_networks_at_once(served, page
     assert page.run("$('[name=ssh_keys]').checkVisibility()")
     page.toggle("lan")
     assert page.run("$('[name=networks]').value") == "lan"
+
+
+def test_restart_policy_is_sent_only_if_chosen(served, page):
+    page.sign_in("system", served.admin_key)
+    page.visit("create")
+    page.wait_for("$('[name=restart]').length === 3")
+
+    assert page.run("[...$('[name=restart]').options].map((option) => option.value)") == ["", "no", "on-failure"]
+    assert page.run("$('[name=restart]').value") == ""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.browser import Page
+from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 

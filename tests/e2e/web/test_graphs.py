@@ -1,15 +1,13 @@
-"""The graphs and the list of what needs attention, in Chromium at 390 px. A script stands in for a node's history."""
+"""The graphs and the checks of the overview, in Chromium at 390 px. A script stands in for a node's history."""
 
 import json
-import re
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
-from tests.e2e.served import As, Names, Served
 from tests.e2e.web.steps import in_module
-from tests.support.browser import Page, open_page
+from tests.support.api.served import As, Names, Served
+from tests.support.programs.browser import Page, open_page
 
 pytestmark = pytest.mark.system
 MIB = 1024**2
@@ -85,38 +83,6 @@ def test_graphs_leave_gaps_and_give_the_values_of_a_chosen_point(
     page.wait_for("$('.plot').ariaValueMax === '0'")
     assert all(label.endswith(":00") for label in page.texts(".time-axis small"))
     assert page.run("location.hash").endswith("?period=day")
-
-
-def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_know(page: Page) -> None:
-    page.visit("")
-    page.sees("No reconciler has worked")
-    assert page.texts("main h2")[0] == "Needs attention"
-
-    nothing = {"items": [], "total": 0}
-    lists = ("broken_nodes", "pressed_nodes", "instances_on_missing_nodes", "failed_operations", "overdue_snapshots")
-    calm = dict.fromkeys(lists, nothing) | {"broken_rules": 0, "seconds_without_backup": None, "unknown": []}
-
-    def text_of(**found: Any) -> str:
-        drawn = f"[module.attentionList({json.dumps(calm | found)})].flat().filter(Boolean)"
-        return str(in_module(page, "ui/attention.js", f"{drawn}.map((part) => part.textContent).join()"))
-
-    assert text_of() == "Nothing needs attention."
-    assert text_of(unknown=["broken_rules"]).startswith("Could not find out all about broken rules.")
-    failure = {"uuid": "op", "kind": "start", "instance_uuid": "i", "namespace": "shop", "error": "<b>no</b>"}
-    failed = text_of(failed_operations={"items": [failure], "total": 5})
-    assert "<b>no</b>" in failed
-    assert "fleet operation retry op" in failed
-    assert "4 more" in failed
-    for cause, command in {"panicked": "reboot --hard", "paused": "start", "failed": "stop"}.items():
-        guest = {"uuid": "i", "name": "db", "namespace": "shop", "cause": cause, "detail": "user"}
-        assert f"fleet instance {command} i" in text_of(halted_guests={"items": [guest], "total": 1})
-    waiting = {**guest, "cause": "pool_full", "detail": "vms"}
-    assert "waits for pool vms, which is full" in text_of(halted_guests={"items": [waiting], "total": 1})
-    for kind in ("certificate", "api_certificate", "authority", "node_token"):
-        expiry = {"kind": kind, "host": "h1", "expires_at": "2020-01-01T00:00:00Z", "command": "renew it"}
-        assert re.search("expired .*run renew it", text_of(expiring={"items": [expiry], "total": 1}))
-    stall = {"cause": "stalled", "since": "2026-01-01T00:00:00Z", "why": "no node can go"}
-    assert "no node can go" in text_of(maintenance=stall)
 
 
 def test_overview_says_whether_a_host_may_die(page: Page) -> None:

@@ -10,31 +10,60 @@ from websockets.sync.client import connect
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import loads, node_registry
-from tests.e2e.served import As, Names, Served
 from tests.e2e.web.steps import in_module, reserve, sign_in_to_new_namespace
 from tests.provision import XTERM, required
 from tests.servers import wait_until
-from tests.support import fleet_setup
-from tests.support.browser import WAIT_SECONDS, Page
-from tests.support.serial_ports import serving_consoles
-from tests.support.web_terminal import WebTerminal
+from tests.support.api.served import As, Names, Served
+from tests.support.guests.serial_ports import serving_consoles
+from tests.support.ledger import fleet_setup
+from tests.support.programs.browser import WAIT_SECONDS, Page
+from tests.support.programs.web_terminal import WebTerminal
 
 pytestmark = pytest.mark.system
 
 
-def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Page) -> None:
+def test_refused_action_is_disabled_and_shows_its_reason(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    served.node(new_name("node"))
+    (uuid,) = reserve(admin, sign_in_to_new_namespace(admin, page, new_name), "outside")
+    page.visit(f"instances/{uuid}")
+    page.sees("outside")
+
+    disabled = ".title button[aria-disabled=true]"
+    assert page.texts(disabled) == ["Stop", "Reboot", "Rescue", "Migrate", "Fork"]
+    assert page.run(f"$('{disabled}').title").startswith("The instance is external")
+    page.activate("Migrate")
+    page.sees("The instance is external")
+    page.activate("Close")
+
+    admin.call("PATCH", f"/instances/{uuid}", {"protected": True}).raise_for_status()
+    page.wait_for(f"$$('{disabled}').at(-1).title.includes('is protected')")
+    assert page.texts(".title button:not([aria-disabled])") == ["Resize", "Update"]
+
+    stale = f"{{uuid: '{uuid}', actions: {{resize: 'it was busy'}}}}"
+    opens = "() => (window.opened = true)"
+    in_module(page, "actions/offer.js", f"module.actionButton({stale}, 'resize', 'Resize', {opens}).click()")
+    page.wait_for("window.opened")
+
+
+def test_guest_without_its_pool_or_network_is_marked(served: Served, page: Page) -> None:
     page.sign_in("system", served.admin_key)
-    module = "import(new URL('actions/instance.js', $('script[type=module]').src))"
+    guest = "{state: 'running', offline_pools: ['ceph'], offline_networks: ['lan']}"
+    marks = f"module.stateBadges({guest}).filter(Boolean).map((badge) => badge.textContent)"
+    assert in_module(page, "ui/state.js", marks) == ["running", "pool ceph offline", "network lan offline"]
+    assert "has lost pool ceph" in in_module(page, "ui/state.js", f"module.stateNotice({guest}).textContent")
 
-    def offered(fields: str) -> set[str]:
-        buttons = f"module.instanceActions({{state: 'running', {fields}}}).filter(Boolean)"
-        return set(page.run(f"{module}.then((module) => {buttons}.map((button) => button.textContent))"))
 
-    assert offered("") - offered("gpus: 1") == {"Migrate", "Fork"}
-    assert offered("") - offered("origin: 'adopted'") == {"Migrate", "Fork", "Resize"}
-    assert offered("") - offered("state: 'sleeping'") == {"Reboot", "Resize"}
-    assert offered("") ^ offered("state: 'paused'") == {"Resume", "Resize"}
-    assert offered("") ^ offered("state: 'paused', pause_reason: 'panicked'") == {"Start", "Resize"}
+def test_only_a_guest_that_can_continue_is_resumed(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+
+    def first_button(fields: str) -> str:
+        return in_module(page, "actions/instance.js", f"module.instanceActions({{{fields}}}).find(Boolean).textContent")
+
+    assert first_button("state: 'running'") == "Stop"
+    assert first_button("state: 'paused', pause_reason: 'user'") == "Resume"
+    assert first_button("state: 'paused', pause_reason: 'panicked'") == "Start"
 
 
 def test_selection_outlasts_updates_and_filters_and_each_row_gets_its_result(
@@ -152,6 +181,7 @@ def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, 
         terminal = WebTerminal(page)
         terminal.type("root ü\r")
         terminal.shows("login: ROOT ü")
+        receives("\r")  # its echo shows nothing, so the line above may be there first
         assert port.received == "root ü\r".encode()  # and no answer to the query in the log
         assert terminal.run("origin") == "null"  # so the page's storage is closed to it
         assert page.fits()

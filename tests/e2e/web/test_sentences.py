@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.served import Served
 from tests.e2e.web.steps import MARKUP, in_module
-from tests.support.browser import Page
-from tests.support.event_page import KNOWN, WAIVED
+from tests.support.api.event_page import KNOWN, WAIVED
+from tests.support.api.served import Served
+from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 

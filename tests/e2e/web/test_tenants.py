@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.e2e.served import served_on
-from tests.support.network_nodes import add_network_node
+from tests.support.api.served import served_on
+from tests.support.services.network_nodes import add_network_node
 
 pytestmark = pytest.mark.system
 
@@ -61,7 +61,7 @@ def test_quota_is_set_changed_shown_to_its_tenant_and_removed(served, admin, pag
     assert not page.texts("main button")
     page.visit("")
     page.sees("of 5 (quota)")
-    page.sees(f"{tenant} is above its quota. vCPUs: 2 of 1.")
+    page.sees(f"Namespace {tenant} uses 2 vCPUs, but its quota allows 1 vCPU.")
 
     page.run("$('#sign-out').click()")
     page.sign_in("system", served.admin_key)
@@ -111,8 +111,11 @@ def test_network_is_created_changed_and_deleted(admin, page, tenant):
 
     page.activate("Change")
     page.toggle("Filter")
-    submit(page, "Save", {"Namespaces": "", "Gateway": ""})
+    second = {"Second subnet": "192.0.2.0/24", "Second range": "192.0.2.10-192.0.2.19", "Excluded": "192.0.2.11"}
+    submit(page, "Save", {"Namespaces": "", "Gateway": "", **second})
     page.wait_for("!$('dialog')")
+    page.sees("0 of 9")
+    page.sees("192.0.2.10-192.0.2.19")
     network = admin.get("/networks/back").json()
     assert (network["namespaces"], network["gateway"], network["filter"]) == ([], None, False)
 

@@ -18,16 +18,16 @@ from fleet.model.errors import ApiUnavailable, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
-from fleet.services.operations import create
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.held_operation import HeldOperation
-from fleet.services.operations.power import change_power
-from fleet.services.recovery.fencing import may_have_domain
-from tests.faults.operation_steps import running
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
-from tests.support.attempts import AsNode, worker_of
-from tests.support.fleet_setup import execute
-from tests.support.measured_host import Host, install
+from fleet.services.operations.creation import create
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.engine.held_operation import HeldOperation
+from fleet.services.operations.power.power import change_power
+from fleet.services.recovery.loss import may_have_domain
+from tests.support.hosts.measured_host import Host, install
+from tests.support.ledger.fleet_setup import execute
+from tests.support.rigs.attempts import AsNode, worker_of
+from tests.support.rigs.operation_steps import running
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 
 
 class Crash(BaseException):

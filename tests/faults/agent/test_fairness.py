@@ -5,19 +5,20 @@ import time
 
 import pytest
 
-from fleet.ledger.records import images, namespaces
+from fleet.ledger.records import images
+from fleet.ledger.records.access import namespaces
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.queue.acl import node_rules
-from fleet.services.operations.cancel import cancel
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.engine.cancel import cancel
+from fleet.services.operations.power.power import change_power
 from tests.servers import HOST, wait_until
-from tests.support.fleet_setup import rows
+from tests.support.ledger.fleet_setup import rows
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 PROMISED_SECONDS = 5
 FLOOD = 80  # more than the threads that a worker gives one namespace

@@ -14,13 +14,14 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.features import Feature
 from fleet.model.guest import user_data_digest
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import WorkResult
-from fleet.services.operations import held_operation
-from fleet.services.operations.power import change_power
-from tests.faults.rig import Rig
-from tests.support import fleet_setup
+from fleet.services.operations.engine import held_operation
+from fleet.services.operations.power.power import change_power
+from tests.support.ledger import fleet_setup
+from tests.support.rigs.rig import Rig
 
 
 @pytest.fixture
@@ -187,6 +188,7 @@ def test_user_data_of_a_rebuilt_instance_returns_from_its_seed(
 
 def test_newer_facts_are_sent_only_once_to_an_api_that_drops_them(rig: Rig, guest: str, monkeypatch) -> None:
     info = GuestInfo(machine="pc-q35-7.2", seed_utc_offset_seconds=3600, io_thread=True, networks=("lan",))
+    info = replace(info, features=(Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID))
     monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _, __: info)
     node = rig.instance(guest).node
     watcher = GuestWatcher(rig.as_node(node), node, rig.driver(node))
@@ -196,6 +198,7 @@ def test_newer_facts_are_sent_only_once_to_an_api_that_drops_them(rig: Rig, gues
         rig.db,
         "UPDATE instances SET guest = JSON_REMOVE(guest, '$.seed_utc_offset_seconds', '$.io_thread', '$.networks')",
     )
+    fleet_setup.execute(rig.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.features')")
 
     watcher.poll()
 
@@ -230,6 +233,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "user_networks": [],
         "closed_networks": [],
         "absent_default": [],
+        "same_bridge": [],
         "machines": [],
         "cpu_models": [],
         "features": [],

@@ -25,25 +25,32 @@ from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
 from fleet.model.domain import MigrationEndpoint, StopCause
-from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, FencedOff, Forbidden, InvalidRequest
+from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, Forbidden, InvalidRequest, OperationLeaseLost
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.rescue import Rescue
 from fleet.model.sizes import GuestSizes, Size
 from fleet.services.access.authentication import Authenticator, Caller
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.base.calls import CALLS, Lane
 from fleet.services.inventory import node_tokens
-from fleet.services.operations import clean, create, delete, fork, guests, held_operation, migrate, power, resize, sleep
-from fleet.services.operations.begin import lease_and_begin
-from fleet.services.operations.held_operation import Lease
-from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.changes import resize
+from fleet.services.operations.creation import create, fork
+from fleet.services.operations.deletion import clean, delete
+from fleet.services.operations.engine import held_operation
+from fleet.services.operations.engine.begin import lease_and_begin
+from fleet.services.operations.engine.held_operation import Lease
+from fleet.services.operations.moves import migrate
+from fleet.services.operations.moves.migration_requests import migrate_instance
+from fleet.services.operations.node import guests
+from fleet.services.operations.power import power, sleep
 from fleet.services.recovery import lost_node
-from tests.faults.api_load import Client, StartApi, wait_for
-from tests.faults.operation_steps import running
-from tests.faults.rig import Rig
 from tests.servers import HOST
-from tests.support.attempts import AsNode
-from tests.support.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.rigs.api_load import Client, StartApi, wait_for
+from tests.support.rigs.attempts import AsNode
+from tests.support.rigs.operation_steps import running
+from tests.support.rigs.rig import Rig
 
 
 @pytest.fixture
@@ -70,12 +77,12 @@ def test_lease_serves_only_its_node_and_its_kind(rig: Rig) -> None:
     for node in ("n1", ""):
         with pytest.raises(Forbidden):
             other.call(held_operation.take, created.operation_id, "test", 60, node, ["create"])
-    with pytest.raises(FencedOff):
+    with pytest.raises(OperationLeaseLost):
         own.call(create.begin, Lease(created.operation_id, 0))
     leased = take(own, created.operation_id)
     for call in (call for call in CALLS.values() if "lease" in call.signature.parameters):
         for node, number in ((other, leased.number), (own, leased.number + 1)):
-            with pytest.raises(FencedOff):
+            with pytest.raises(OperationLeaseLost):
                 call.run(node.scope, Lease(leased.uuid, number))
     with pytest.raises(Forbidden):
         own.call(delete.done, replace(leased, kind=OperationKind.DELETE), {})
@@ -92,6 +99,7 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
         lambda node_id: other.call(guests.report_user_data, node_id, uuid, "#!/bin/sh"),
         lambda node_id: other.call(guests.report_state, node_id, uuid, as_of, running=False, cause=StopCause.HOST),
         lambda node_id: other.call(guests.report_pause, node_id, uuid, as_of, "user"),
+        lambda node_id: other.call(guests.report_rescue, node_id, uuid, as_of, Rescue(image="debian", disk_gb=1)),
         lambda node_id: other.call(guests.may_resume, node_id, uuid, as_of),
         lambda node_id: other.call(guests.report_panic, node_id, uuid, as_of, has_rebooted=False),
         lambda node_id: other.call(sleep.report_idle, node_id, uuid, as_of),
@@ -110,6 +118,8 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
         own.call(guests.report_worker, "n1", Abilities(version="1", landing=MigrationEndpoint(uri="qemu+ext:///a")))
     with pytest.raises(InvalidRequest, match="larger than the whole node"):
         own.call(resize.follow, before.node_id, uuid, "", as_of, GuestSizes(small, huge))
+    with pytest.raises(InvalidRequest, match="no larger than its pool"):
+        own.call(guests.report_rescue, before.node_id, uuid, as_of, Rescue(image="debian", disk_gb=2**30))
     assert rig.instance(uuid) == before
 
 

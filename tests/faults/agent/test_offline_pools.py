@@ -15,12 +15,12 @@ from fleet.model.operation import WorkResult
 from fleet.model.pool_setting import PoolLocation
 from fleet.model.sample import SampleIn
 from fleet.services.inventory import nodes, sample_calls
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from fleet.storage.directory.folders import PoolMarker
-from tests.faults import sites
-from tests.faults.rig import METRICS
-from tests.faults.sites import Outage
+from tests.support.rigs import sites
+from tests.support.rigs.rig import METRICS
+from tests.support.rigs.sites import Outage
 
 site = sites.site
 POOLS = {"bulk": {"total_gb": 100, "foreign_gb": 0}}

@@ -25,15 +25,15 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.sizes import Size
 from fleet.queue.jobs import NOTICE
 from fleet.services.access.authentication import Caller
+from fleet.services.audit.adopt import adopt
 from fleet.services.base.calls import NodeScope
-from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.recovery import lost_node
-from fleet.services.recovery.adopt import adopt
-from tests.faults.operation_steps import assert_sizes, running
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.support.attempts import worker_of
-from tests.support.error_injection import Injector
-from tests.support.fleet_setup import execute
+from tests.support.databases.error_injection import Injector
+from tests.support.ledger.fleet_setup import execute
+from tests.support.rigs.attempts import worker_of
+from tests.support.rigs.operation_steps import assert_sizes, running
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 ADDRESS = "192.0.2.7"
 FOREIGN = Domain(

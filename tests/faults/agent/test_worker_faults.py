@@ -16,11 +16,11 @@ from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
-from fleet.services.operations import held_operation
-from fleet.services.operations.delete import delete_instance
-from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.engine import held_operation
 from tests.servers import wait_until
-from tests.support.operation_requests import cancel_operation, retry_operation
+from tests.support.rigs.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
+from tests.support.services.operation_requests import cancel_operation, retry_operation
 
 FAILS_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "unreachable"}]}
 ANSWER_LOST_ONCE = {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]}

@@ -13,7 +13,10 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.statements import Sql
-from tests.faults.api_load import (
+from tests.provision import MARIADB, required
+from tests.servers import HOST, MariaDBServer
+from tests.support.databases.commit_proxy import Cut, Wire
+from tests.support.rigs.api_load import (
     Answer,
     Api,
     Client,
@@ -24,10 +27,7 @@ from tests.faults.api_load import (
     wait_for,
     wait_until_all_is_done,
 )
-from tests.faults.commit_proxy import Cut, Wire
-from tests.faults.rig import Rig
-from tests.provision import MARIADB, required
-from tests.servers import HOST, MariaDBServer
+from tests.support.rigs.rig import Rig
 
 pytestmark = pytest.mark.system
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from fleet.model.lifecycle import InstanceState
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import HOST, MariaDBServer, free_port, wait_until
-from tests.support.sizes import sized
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
+from tests.support.scale.sizes import sized
 
 pytestmark = pytest.mark.system
 

@@ -13,10 +13,10 @@ from fleet.model.operation import WorkResult
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
 from fleet.services.base.wake import record_eviction
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import REDIS, required
 from tests.servers import RedisServer, wait_until
-from tests.support.fleet_setup import instance_counts
+from tests.support.ledger.fleet_setup import instance_counts
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 pytestmark = pytest.mark.slow
 

@@ -11,14 +11,15 @@ import pytest
 
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.contract import Hypervisor
-from fleet.ledger.records import cluster_config, operations
+from fleet.ledger.records import operations
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.migrate import Migrating, migrate_instance
-from tests.faults.rig import Rig, assert_made_once
-from tests.support import fleet_setup
-from tests.support.sizes import sized
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.moves.migration_requests import Migrating, migrate_instance
+from tests.support.ledger import fleet_setup
+from tests.support.rigs.rig import Rig, assert_made_once
+from tests.support.scale.sizes import sized
 
 REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 COUNTERS = ("used_", "pending_", "sleepy_", "claimed_", "unclaimed_", "overage_", "total_")

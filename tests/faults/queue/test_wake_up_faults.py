@@ -15,8 +15,8 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import WorkResult
 from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_key, queue_name
 from fleet.queue.worker import Worker
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 
 POPPED_AND_LOST = 200
 KILLED_AFTER_THE_POP = 3

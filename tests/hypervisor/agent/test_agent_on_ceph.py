@@ -9,8 +9,8 @@ import pytest
 from fleet.model.units import GIB
 from tests.libvirt_node import NODE, WORK_SECONDS_MAX, joined_node, libvirt_node
 from tests.servers import wait_until
-from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.ssh_guest import SshGuest, new_key
+from tests.support.guests.numbered_blocks import NumberedBlocks
+from tests.support.guests.ssh_guest import SshGuest, new_key
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
@@ -26,7 +26,6 @@ def nodes(ceph):
     ):
         files = {"path": str(ceph.packages / "vmlinuz"), "initrd_path": str(ceph.packages / "initramfs")}
         first.caller.request("POST", "/images", {"name": "tiny", **files})
-        first.caller.request("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": 0})  # it is this machine's
         yield first, second
 
 

@@ -13,7 +13,7 @@ from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.snapshot_files import put_disk_image
 from tests.servers import wait_until
-from tests.support.ceph import running_ceph
+from tests.support.storage.ceph import running_ceph
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900), pytest.mark.usefixtures("ceph_commands")]
 

@@ -15,8 +15,8 @@ from fleet.trial.control_plane import command_path
 from tests.hypervisor.libvirt_driver import marked_pool
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
 from tests.servers import wait_until
-from tests.support.sizes import sized
-from tests.support.ssh_guest import SshGuest, new_key
+from tests.support.guests.ssh_guest import SshGuest, new_key
+from tests.support.scale.sizes import sized
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 

@@ -12,11 +12,11 @@ from fleet.model.driver_errors import HypervisorError
 from fleet.model.pool_setting import RbdLocation
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import MIB
-from fleet.services.operations.disk_move_requests import move_disk
-from tests.faults.operation_steps import running, watch
+from fleet.services.operations.disks.disk_move_requests import move_disk
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import marked_pool
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+from tests.support.rigs.operation_steps import running, watch
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800), pytest.mark.usefixtures("ceph_commands")]
 
@@ -31,6 +31,24 @@ POOLS = {"vms": asdict(RBD), "bulk": asdict(PoolSample(storage="nfs", total_gb=1
 
 class PowerCut(BaseException):
     """No handler of the worker sees it."""
+
+
+def guest_in(rig, ceph, ceph_uris, pool):
+    access = {**ceph.node_settings(), "CEPH_FLEET_ID": secrets.token_hex(4)}
+    bulk = marked_pool(rig.folder / "bulk", "nfs")
+    libvirt_rig.use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=RbdLocation("vms", "ceph"), bulk=bulk)
+    rig.publish(storage_pools=POOLS)
+    put_disk_image(rig.driver("n2"))
+    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"))
+    return running(rig, "n1", image="d", memory_mb=64, pool=pool)
+
+
+def content_of(rig, ceph, uuid, node, pool):
+    [volume] = rig.driver(node).pools[pool].volumes(uuid).find(ROOT)
+    if pool == "vms":
+        return ceph.read(volume.location, 0, len(IMAGE_CONTENT))
+    ceph.run("qemu-img", "dd", "-U", f"if={volume.location}", f"of={rig.folder}/raw", "bs=1M", "count=4")
+    return (rig.folder / "raw").read_bytes()
 
 
 def die_in_move(rig, host, uuid, pool, point):
@@ -75,13 +93,7 @@ def die_in_move(rig, host, uuid, pool, point):
     ],
 )
 def test_guest_returns_with_its_last_write(rig, ceph, ceph_hosts, ceph_uris, *, source, target, point, node, pool):
-    access = {**ceph.node_settings(), "CEPH_FLEET_ID": secrets.token_hex(4)}
-    bulk = marked_pool(rig.folder / "bulk", "nfs")
-    libvirt_rig.use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=RbdLocation("vms", "ceph"), bulk=bulk)
-    rig.publish(storage_pools=POOLS)
-    put_disk_image(rig.driver("n2"))
-    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"))
-    uuid = running(rig, "n1", image="d", memory_mb=64, pool=source)
+    uuid = guest_in(rig, ceph, ceph_uris, source)
     die_in_move(rig, ceph_hosts[0], uuid, target, point)
 
     rig.publish(storage_pools=POOLS)
@@ -96,10 +108,39 @@ def test_guest_returns_with_its_last_write(rig, ceph, ceph_hosts, ceph_uris, *, 
     instance = rig.instance(uuid)
     assert (instance.pool, instance.disk_move, rig.homes(uuid), rig.differences()) == (pool, None, [node], [])
     assert rig.states(node) == {"i": "running"}
-    [volume] = rig.driver(node).pools[pool].volumes(uuid).find(ROOT)
-    if pool == "vms":
-        content = ceph.read(volume.location, 0, len(IMAGE_CONTENT))
-    else:
-        ceph.run("qemu-img", "dd", "-U", f"if={volume.location}", f"of={rig.folder}/raw", "bs=1M", "count=4")
-        content = (rig.folder / "raw").read_bytes()
-    assert content == b"\7" * MIB + IMAGE_CONTENT[MIB:]
+    assert content_of(rig, ceph, uuid, node, pool) == b"\7" * MIB + IMAGE_CONTENT[MIB:]
+
+
+@pytest.mark.parametrize(
+    ("source", "target"), [("bulk", "vms"), pytest.param("vms", "default", marks=pytest.mark.soak)]
+)
+def test_first_node_returns_with_what_an_unreported_evacuation_wrote(
+    rig, ceph, ceph_hosts, ceph_uris, *, source, target
+):
+    uuid = guest_in(rig, ceph, ceph_uris, source)
+    die_in_move(rig, ceph_hosts[0], uuid, target, "worker_after_pivot")
+    driver = rig.driver("n2")
+    real_create = driver.create
+
+    def dying_create(spec, progress):
+        real_create(spec, progress)
+        write_as_guest(driver, uuid, "write -P 8 0 1M")
+        ceph_hosts[1].run(["virsh", "destroy", uuid])
+        raise PowerCut
+
+    driver.create = dying_create
+    rig.publish(storage_pools=POOLS)
+    rig.elect()
+    with pytest.raises(PowerCut):
+        rig.run(rig.evacuate("n1"))
+    rig.run(rig.evacuate("n2"))
+
+    rig.driver("n1").thaw_guests()
+    rig.revive("n1", storage_pools=POOLS)
+    watch(rig, uuid)
+    rig.work()
+
+    instance = rig.instance(uuid)
+    assert (instance.node, instance.pool, instance.disk_move) == ("n1", source, None)
+    assert rig.states("n1") == {"i": "running"}
+    assert content_of(rig, ceph, uuid, "n1", source) == b"\10" * MIB + IMAGE_CONTENT[MIB:]

@@ -19,15 +19,15 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
-from tests.support import fleet_setup
-from tests.support.placement_setup import context, created, node
-from tests.support.quick_schema import migrate_quickly
+from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger import fleet_setup
+from tests.support.services.placement_setup import context, created, node
 
 pytestmark = pytest.mark.system
 

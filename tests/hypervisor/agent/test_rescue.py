@@ -4,7 +4,7 @@ import pytest
 
 from tests.libvirt_node import WORK_SECONDS_MAX, libvirt_node
 from tests.servers import wait_until
-from tests.support.ssh_guest import SshGuest, new_key
+from tests.support.guests.ssh_guest import SshGuest, new_key
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
 
@@ -35,7 +35,6 @@ def repair(node, packages, folder, pool, rescue_disks):
 
     files = {"path": str(packages / "vmlinuz"), "initrd_path": str(packages / "initramfs")}
     node.caller.request("POST", "/images", {"name": "tiny", **files})
-    node.caller.request("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": 0})  # it is this machine's
     key = new_key(folder)
     sizes = {"cpus": 1, "memory_mb": 128, "disk_gb": 1, "data_disks": [{"name": "data", "size_gb": 1}]}
     post("", name="db", image="tiny", pool=pool, ssh_keys=[key.with_suffix(".pub").read_text().strip()], **sizes)

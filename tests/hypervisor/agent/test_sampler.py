@@ -15,9 +15,9 @@ from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
-from tests.support import fleet_setup
-from tests.support.placement_setup import context, created, node
-from tests.support.quick_schema import migrate_quickly
+from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger import fleet_setup
+from tests.support.services.placement_setup import context, created, node
 
 pytestmark = pytest.mark.system
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 import psutil
 import pytest
 
-from tests.support.ceph_node import POOL, ceph_node, until
-from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.sizes import sized
+from tests.support.guests.numbered_blocks import NumberedBlocks
+from tests.support.scale.sizes import sized
+from tests.support.storage.ceph_node import POOL, ceph_node, until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 

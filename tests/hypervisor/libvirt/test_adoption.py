@@ -14,15 +14,15 @@ from fleet.agent.questions import answer_question
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
+from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.audit.adopt import adopt
 from fleet.services.base.calls import NodeScope
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
-from fleet.services.recovery import domain_audit
-from fleet.services.recovery.adopt import adopt
-from tests.faults.rig import Rig
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
-from tests.support.update_setup import update
+from tests.support.rigs.rig import Rig
+from tests.support.services.update_setup import update
 
 pytestmark = pytest.mark.system
 
@@ -166,7 +166,7 @@ def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any
     assert "secret" not in libvirt.lookupByUUIDString(web.uuid).XMLDesc()
 
     for results in (["restored"] * 2, []):
-        rows = domain_audit.rebuild(empty.context, domain_audit.audit(empty.context), "ann", dry_run=False)
+        rows = ledger_rebuild.rebuild(empty.context, domain_audit.audit(empty.context), "ann", dry_run=False)
         assert [row["result"] for row in rows] == results
 
     for field in ("name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "tags", *UPDATED):

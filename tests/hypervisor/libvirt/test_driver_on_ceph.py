@@ -23,16 +23,16 @@ from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
-from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.home import VARIABLES
 from fleet.storage.markers import Markers
 from fleet.storage.rbd.forks import RbdClone
-from tests.faults.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware, watching_variables
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, incoming, put_disk_image, take_snapshot, write_as_guest
 from tests.servers import wait_until
+from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800), pytest.mark.usefixtures("ceph_commands")]
 

@@ -16,17 +16,17 @@ from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import WorkResult
 from fleet.model.progress import no_progress
-from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.markers import marker_key
-from tests.faults.operation_steps import assert_stays, begin, carry_on
-from tests.faults.rig import Rig
-from tests.faults.sites import Outage
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.libvirt_rig import cached_image, use_libvirt
-from tests.support.fleet_setup import execute
-from tests.support.operation_requests import cancel_operation
+from tests.support.ledger.fleet_setup import execute
+from tests.support.rigs.operation_steps import assert_stays, begin, carry_on
+from tests.support.rigs.rig import Rig
+from tests.support.rigs.sites import Outage
+from tests.support.services.operation_requests import cancel_operation
 
 pytestmark = pytest.mark.system
 

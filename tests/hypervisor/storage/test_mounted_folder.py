@@ -12,19 +12,19 @@ from fleet.ledger.records import events
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.model.storage_pools import PoolSample, pools_in
+from fleet.services.audit import domain_audit
 from fleet.services.inventory import nodes
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
-from fleet.services.recovery import domain_audit
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from fleet.services.scheduling.place import Refusal
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import DAEMONS, SETTINGS, make_pool
-from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.hanging_mount import DEVICE, hanging
 from tests.servers import wait_until
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 pytestmark = [
     pytest.mark.system,

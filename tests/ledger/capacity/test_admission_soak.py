@@ -9,10 +9,11 @@ import pytest
 
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from tests.support import fleet_setup, ledger_soak, naive_admission, race_runner
-from tests.support.ledger_soak import Acknowledged, BackgroundLoad
-from tests.support.race_runner import Answers, Attempt, Crew, Processes, Threads
-from tests.support.sizes import sized
+from tests.support.ledger import fleet_setup
+from tests.support.races import ledger_soak, naive_admission, race_runner
+from tests.support.races.ledger_soak import Acknowledged, BackgroundLoad
+from tests.support.races.race_runner import Answers, Attempt, Crew, Processes, Threads
+from tests.support.scale.sizes import sized
 
 pytestmark = pytest.mark.slow
 

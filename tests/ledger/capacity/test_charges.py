@@ -1,5 +1,5 @@
 from fleet.ledger.capacity import charges
-from tests.support.placement_setup import context, created, node
+from tests.support.services.placement_setup import context, created, node
 
 
 def test_lock_of_an_instances_charges_does_not_scan_a_table_that_seems_small(maria):

@@ -17,10 +17,10 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import leases
-from tests.support import fleet_setup, move_setup
-from tests.support.claim_setup import granted, until_past
-from tests.support.fleet_setup import NAMESPACE, PLAIN, ask
+from fleet.ledger.records.control_plane import leases
+from tests.support.ledger import fleet_setup, move_setup
+from tests.support.ledger.claim_setup import granted, until_past
+from tests.support.ledger.fleet_setup import NAMESPACE, PLAIN, ask
 
 HOT = re.compile(r"UPDATE cluster_capacity\b")
 

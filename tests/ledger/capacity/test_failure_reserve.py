@@ -12,23 +12,26 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Postponed
-from fleet.ledger.records import cluster_config, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.admission import Admitted, Stage
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import DIMENSIONS, Amounts
 from fleet.placement.stages import failure_reserve as stage
-from fleet.services.explaining.explain import capacity, explain
+from fleet.services.explaining.explain import explain
+from fleet.services.explaining.shape_capacity import capacity
 from fleet.services.monitoring.metrics import Gauges
-from fleet.services.operations.fork import fork
+from fleet.services.operations.creation.fork import fork
 from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.redaction import refusal_summary
-from tests.support import fleet_setup, placement_setup
-from tests.support.fleet_setup import NAMESPACE
-from tests.support.placement_setup import create, created, overtaken, refused
-from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, resize, running
-from tests.support.row_locks import Other, open_transaction
-from tests.support.sizes import sized
-from tests.support.views import scraped
+from tests.support.api.views import scraped
+from tests.support.databases.row_locks import Other, open_transaction
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import NAMESPACE
+from tests.support.scale.sizes import sized
+from tests.support.services import placement_setup
+from tests.support.services.placement_setup import create, created, overtaken, refused
+from tests.support.services.reschedule_setup import assert_replays, choose_destination, chosen, resize, running
 
 
 def three_nodes(db):

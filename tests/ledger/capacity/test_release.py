@@ -11,13 +11,14 @@ import pytest
 from fleet.ledger.capacity.release import NothingToRelease, Released
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import leases
+from fleet.ledger.records.control_plane import leases
 from fleet.model.admission import Admitted, Refused
 from fleet.model.resources import Amounts
-from tests.support import claim_setup, fleet_setup, race_runner
-from tests.support.fleet_setup import PLAIN, ask
-from tests.support.race_runner import Threads
-from tests.support.sizes import sized
+from tests.support.ledger import claim_setup, fleet_setup
+from tests.support.ledger.fleet_setup import PLAIN, ask
+from tests.support.races import race_runner
+from tests.support.races.race_runner import Threads
+from tests.support.scale.sizes import sized
 
 
 def test_second_release_reports_no_charge(db: Database) -> None:

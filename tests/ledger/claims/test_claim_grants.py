@@ -10,14 +10,15 @@ import pytest
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespaces
 from fleet.model.admission import Admitted
 from fleet.model.resources import Amounts
-from tests.support import claim_setup, fleet_setup, race_runner
-from tests.support.claim_setup import code, grant, granted
-from tests.support.fleet_setup import NAMESPACE, ask
-from tests.support.race_runner import Job, Pause, Threads, until_known
-from tests.support.sizes import sized
+from tests.support.ledger import claim_setup, fleet_setup
+from tests.support.ledger.claim_setup import code, grant, granted
+from tests.support.ledger.fleet_setup import NAMESPACE, ask
+from tests.support.races import race_runner
+from tests.support.races.race_runner import Job, Pause, Threads, until_known
+from tests.support.scale.sizes import sized
 
 ROUNDS = sized(6, soak=20)
 

@@ -16,12 +16,12 @@ import pytest
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespaces
 from fleet.model.admission import Admitted, Refused
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
-from tests.support import fleet_setup
-from tests.support.fleet_setup import ask
-from tests.support.sizes import sized
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import ask
+from tests.support.scale.sizes import sized
 
 TOTAL = (12, 40, 30)
 ACTS = ("create", "create", "create", "hard create", "delete", "grant", "grant", "change", "give up")

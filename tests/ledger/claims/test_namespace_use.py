@@ -2,9 +2,9 @@
 
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.leases import LeaderLease
-from tests.support import time_travel
-from tests.support.fleet_setup import execute
+from fleet.ledger.records.control_plane.leases import LeaderLease
+from tests.support.databases import time_travel
+from tests.support.ledger.fleet_setup import execute
 
 CHARGE = """
     INSERT INTO charges (instance_uuid, role, node_id, namespace, cpus, placed_at)

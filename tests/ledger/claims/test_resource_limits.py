@@ -7,15 +7,17 @@ import pytest
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.claims import claim_grants, claim_views
 from fleet.model.request import InstanceRequest
-from fleet.services.explaining.explain import capacity, explain
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.create_batch import WaitingCreate, create_batch
-from fleet.services.operations.new_instance import replayed
-from fleet.services.operations.resize import resize_instance
-from tests.support import claim_setup, fleet_setup, gpu_setup, placement_setup, supply_setup
-from tests.support.fleet_setup import NAMESPACE
-from tests.support.placement_setup import create, created, refused
-from tests.support.reschedule_setup import choose_destination, chosen, running
+from fleet.services.explaining.explain import explain
+from fleet.services.explaining.shape_capacity import capacity
+from fleet.services.operations.changes.resize_requests import resize_instance
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.creation.new_instance import replayed
+from tests.support.ledger import claim_setup, fleet_setup, gpu_setup, supply_setup
+from tests.support.ledger.fleet_setup import NAMESPACE
+from tests.support.services import placement_setup
+from tests.support.services.placement_setup import create, created, refused
+from tests.support.services.reschedule_setup import choose_destination, chosen, running
 
 ONE = {"custom_resources": {"licence": 1}}
 REQUEST = InstanceRequest(cpus=1, memory_mb=64, **ONE)

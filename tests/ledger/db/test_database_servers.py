@@ -21,7 +21,7 @@ from fleet.ledger.db.driver_errors import Trouble, classify
 from fleet.ledger.db.statements import NOW, Batch, Sql
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer, free_port
-from tests.support import error_injection
+from tests.support.databases import error_injection
 
 NAME = "listed"
 MADE = "CREATE TABLE seen (one INT PRIMARY KEY) ENGINE=InnoDB"

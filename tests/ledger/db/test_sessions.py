@@ -21,11 +21,12 @@ from fleet.ledger.db.statements import Sql
 from fleet.model.admission import Admitted
 from fleet.model.errors import InvariantViolation
 from tests.servers import MariaDBServer
-from tests.support import fleet_setup, race_runner
-from tests.support.fleet_setup import ask
-from tests.support.mixed_queries import work_mixed
-from tests.support.race_runner import Threads
-from tests.support.sizes import sized
+from tests.support.databases.mixed_queries import work_mixed
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import ask
+from tests.support.races import race_runner
+from tests.support.races.race_runner import Threads
+from tests.support.scale.sizes import sized
 
 SETTINGS = "SELECT @@tx_isolation AS isolation, @@time_zone AS zone, @@innodb_lock_wait_timeout AS wait"
 OPEN = Sql("""
@@ -126,7 +127,7 @@ def test_threads_and_forked_children_never_mix_up_results(maria: Database, maria
 def forking(url: str, node_id: int) -> subprocess.Popen[str]:
     """A process that uses its `Database`, then forks children that use the same object, as a job worker would."""
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.support.forked_processes", url, str(node_id)],
+        [sys.executable, "-m", "tests.support.databases.forked_processes", url, str(node_id)],
         cwd=Path(__file__).parents[3],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

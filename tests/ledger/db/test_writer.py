@@ -24,17 +24,18 @@ from fleet.ledger.db.handover import hand_over
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.nodes import node_tokens
-from fleet.ledger.records import leases, namespaces
+from fleet.ledger.records.access import namespace_keys
+from fleet.ledger.records.control_plane import leases
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.services.access.admin_key import ensure_admin_key
 from fleet.services.access.authentication import token_secret
-from fleet.services.recovery import backups
+from fleet.services.audit import backups
 from tests.provision import MARIADB_DUMP, required
 from tests.servers import free_port, wait_until
-from tests.support import placement_setup
-from tests.support.galera import GaleraCluster
-from tests.support.reflected_schema import reflected
-from tests.support.sizes import sized
+from tests.support.databases.galera import GaleraCluster
+from tests.support.databases.reflected_schema import reflected
+from tests.support.scale.sizes import sized
+from tests.support.services import placement_setup
 
 pytestmark = pytest.mark.system
 
@@ -331,6 +332,16 @@ def test_unreachable_writer_stays_while_it_serves_others(cluster, connect, name)
         assert db.unit(PORT.scalar) == second.port
 
 
+def test_silence_of_a_writer_whose_clock_was_ahead_counts_from_its_first_sight(cluster, connect, name, monkeypatch):
+    first, second, _ = cluster.members
+    write(connect())
+    first.sql("UPDATE writer_slots SET stamped_at = stamped_at + 3600000000", database=name)
+    monkeypatch.setattr(writer, "SILENT_SECONDS", 0)
+    with closing(Database(cluster.url(name).replace(first.address, f"127.0.0.1:{free_port()}"))) as db:
+        wait_until(lambda: can_write(db), seconds=30, what="a write")
+        assert db.unit(PORT.scalar) == second.port
+
+
 def test_member_that_rejects_queries_loses_role(cluster, connect, name):
     first, second, _ = cluster.members
     db = connect()
@@ -383,8 +394,8 @@ def test_member_that_is_behind_confirms_no_right(cluster, ledger, monkeypatch, r
 
     check = {
         "lease": check_lease,
-        "key": lambda db: namespaces.credentials(db, "system", "key"),
-        "bare key": lambda db: namespaces.credential_with_hash(db, "system", "hash"),
+        "key": lambda db: namespace_keys.credentials(db, "system", "key"),
+        "bare key": lambda db: namespace_keys.credential_with_hash(db, "system", "hash"),
         "node token": lambda db: node_tokens.verify(db, "n1", "hash"),
     }[right]
     with closing(Database(cluster.url(name))) as db, behind.connect() as blocker:

@@ -8,29 +8,40 @@ import pytest
 
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.ledger.networks import allocation, changes
-from fleet.ledger.records import addresses, namespaces
+from fleet.ledger.networks import addresses, allocation, changes
+from fleet.ledger.records.access import namespaces
+from fleet.model.cluster_network import RangeRoom
 from fleet.model.errors import AddressTaken, Conflict, Forbidden
 from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.explaining.explain import capacity, explain
-from fleet.services.operations.create import Created, create_instance
-from fleet.services.operations.create_batch import WaitingCreate, create_batch
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.fork import fork, fork_request
-from fleet.services.operations.power import change_power
-from fleet.services.operations.restore import restore_instance
-from fleet.services.operations.snapshot import take_snapshot
-from fleet.services.operations.wait_queue import WaitQueue
-from tests.support import fleet_setup
-from tests.support.attempts import worker_of
-from tests.support.fleet_setup import NAMESPACE
-from tests.support.network_setup import PROD, THREE, address_of, define, end_create, host, offer, remove, stored
-from tests.support.placement_setup import ROOM, context, create, created, overtaken, process, redirected, refused
-from tests.support.reschedule_setup import assert_replays, running
-from tests.support.sizes import sized
+from fleet.services.explaining.explain import explain
+from fleet.services.explaining.shape_capacity import capacity
+from fleet.services.operations.creation.create import Created, create_instance
+from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.creation.fork import fork, fork_request
+from fleet.services.operations.creation.wait_queue import WaitQueue
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
+from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.services.operations.snapshots.snapshot import take_snapshot
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import NAMESPACE
+from tests.support.ledger.network_setup import PROD, THREE, address_of, define, end_create, host, offer, remove, stored
+from tests.support.rigs.attempts import worker_of
+from tests.support.scale.sizes import sized
+from tests.support.services.placement_setup import (
+    ROOM,
+    context,
+    create,
+    created,
+    overtaken,
+    process,
+    redirected,
+    refused,
+)
+from tests.support.services.reschedule_setup import assert_replays, running
 
 REQUEST = InstanceRequest(cpus=1, memory_mb=64, **PROD)
 
@@ -63,7 +74,7 @@ def test_gateway_dns_and_named_addresses_are_skipped(db, ctx):
 
     assert address_of(ctx, created(ctx, naming("192.0.2.3"))) == "192.0.2.3"
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.4"
-    assert allocation.room(db, network) == ("prod", 3, 2)
+    assert allocation.room(db, network) == RangeRoom("prod", total=3, used=2)
     with pytest.raises(AddressTaken):
         create(ctx, naming("192.0.2.4"))
 

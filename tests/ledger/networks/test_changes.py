@@ -9,9 +9,9 @@ from fleet.ledger.networks import allocation, changes, members, records
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
-from tests.support import fleet_setup
-from tests.support.network_setup import PROD, THREE, address_of, define, host, remove, report
-from tests.support.placement_setup import context, create, created
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.network_setup import PROD, THREE, address_of, define, host, remove, report
+from tests.support.services.placement_setup import context, create, created
 
 
 @pytest.fixture

@@ -7,11 +7,11 @@ import pytest
 from fleet.ledger.checks import observed_domains
 from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict
-from fleet.services.recovery import domain_audit
-from fleet.services.recovery.domain_comparison import differences
-from fleet.services.recovery.restore import discard_open_work
-from tests.support.network_setup import PROD, THREE, address_of, define, host
-from tests.support.placement_setup import context, create, created
+from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.audit.after_backup import discard_open_work
+from fleet.services.audit.domain_differences import differences
+from tests.support.ledger.network_setup import PROD, THREE, address_of, define, host
+from tests.support.services.placement_setup import context, create, created
 
 UNKNOWN = Domain(
     uuid="8d1c7b1e-0000-4000-8000-000000000001",
@@ -42,7 +42,7 @@ def test_no_address_is_given_until_each_node_of_the_network_has_answered_a_rebui
     for audit, dry_run in ((answered, True), (silent, False), (answered, False)):
         with pytest.raises(Conflict, match="rebuild-ledger"):
             create(ctx, PROD)
-        list(domain_audit.rebuild(ctx, audit, "admin", dry_run=dry_run))
+        list(ledger_rebuild.rebuild(ctx, audit, "admin", dry_run=dry_run))
 
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
 
@@ -56,7 +56,7 @@ def test_rebuild_holds_the_address_of_a_join_after_the_backup(db, monkeypatch):
     joined = replace(UNKNOWN, uuid=known.uuid, revision=5)
     monkeypatch.setattr(domain_audit, "ask_whole_domains", lambda *_: [joined])
 
-    list(domain_audit.rebuild(ctx, domain_audit.audit(ctx, "a"), "admin", dry_run=False))
+    list(ledger_rebuild.rebuild(ctx, domain_audit.audit(ctx, "a"), "admin", dry_run=False))
 
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
 
@@ -71,7 +71,7 @@ def test_skipped_guest_from_before_the_range_keeps_it_waiting(db):
     )
     on_both = [found for node in observed_domains.nodes(db) for found in differences(db, node, lambda: [older])]
 
-    list(domain_audit.rebuild(ctx, domain_audit.Audit(on_both, {}), "admin", dry_run=False))
+    list(ledger_rebuild.rebuild(ctx, domain_audit.Audit(on_both, {}), "admin", dry_run=False))
 
     with pytest.raises(Conflict, match="rebuild-ledger"):
         create(ctx, PROD)

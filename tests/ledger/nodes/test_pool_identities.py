@@ -14,8 +14,9 @@ from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample, pools_in
 from fleet.model.supply import NO_NODE, Need
 from fleet.services.inventory.sample_calls import pool_fields
-from fleet.services.operations.create import Created
-from tests.support import fleet_setup, placement_setup
+from fleet.services.operations.creation.create import Created
+from tests.support.ledger import fleet_setup
+from tests.support.services import placement_setup
 
 POOL = PoolSample(storage="ceph", total_gb=100, free_gb=100, foreign_gb=0, identity="one/1/id", devices="3")
 NEIGHBOUR = {"storage": "ceph-2", "identity": "one/2/id", "devices": "6"}
@@ -137,6 +138,17 @@ def test_free_space_brakes_overcommit(db):
 
     assert site.report("a", vms={"is_full": True}) == {}
     assert not site.admits("a", 1)
+
+
+@pytest.mark.parametrize("placement", [{}, {"node": "a"}])
+def test_nearly_full_pool_takes_no_new_disk_and_says_so(site, placement):
+    assert site.admits("a", 10)
+    site.report("a", vms={"is_nearly_full": True})
+
+    body = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "pool": "vms", "placement": placement}
+    assert "nearly full" in placement_setup.create(site.context(), body).detail
+    site.report("a", vms={})
+    assert site.admits("a", 1)
 
 
 def test_older_api_sees_the_pool_as_offline():

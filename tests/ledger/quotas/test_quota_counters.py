@@ -3,9 +3,10 @@
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.records import leases, namespaces
-from tests.support import fleet_setup
-from tests.support.quota_setup import set_quota, used
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import leases
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.quota_setup import set_quota, used
 
 
 def test_wrong_counters_are_found_and_corrected(db):

@@ -5,22 +5,29 @@ import pytest
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.plan import Plan, Postponed
-from fleet.ledger.records import instances
+from fleet.ledger.records import instances, operations
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller
-from fleet.services.explaining.explain import capacity, explain
-from fleet.services.operations.fork import fork
-from fleet.services.operations.resize import resize_instance
-from fleet.services.operations.wait_queue import WaitQueue
-from tests.support import claim_setup, fleet_setup, fork_setup, gpu_setup, placement_setup, supply_setup
-from tests.support.api_client import client_for
-from tests.support.disk_setup import ARCHIVE, DATA, TwoNodes
-from tests.support.fleet_setup import NAMESPACE
-from tests.support.placement_setup import create, created, refused
-from tests.support.quota_setup import set_quota, used
-from tests.support.reschedule_setup import arrived, choose_destination, chosen, resize, running
+from fleet.services.base.calls import NodeScope
+from fleet.services.explaining.explain import explain
+from fleet.services.explaining.shape_capacity import capacity
+from fleet.services.operations.changes.resize_requests import resize_instance
+from fleet.services.operations.creation.create import failed
+from fleet.services.operations.creation.fork import fork
+from fleet.services.operations.creation.wait_queue import WaitQueue
+from fleet.services.operations.deletion.delete import delete_instance
+from tests.support.api.api_client import client_for
+from tests.support.ledger import claim_setup, fleet_setup, gpu_setup, supply_setup
+from tests.support.ledger.fleet_setup import NAMESPACE
+from tests.support.ledger.network_setup import PROD, THREE, define, host
+from tests.support.ledger.quota_setup import set_quota, used
+from tests.support.rigs.attempts import settle
+from tests.support.rigs.disk_setup import ARCHIVE, DATA, TwoNodes
+from tests.support.services import fork_setup, placement_setup
+from tests.support.services.placement_setup import create, created, refused
+from tests.support.services.reschedule_setup import arrived, choose_destination, chosen, resize, running
 
 SIZE = {"cpus": 2, "memory_mb": 64, "disk_gb": 3, "custom_resources": {"licence": 1}}
 EXCEEDED = "quota_exceeded"
@@ -208,3 +215,45 @@ def test_batch_goes_on_without_the_creates_above_their_quota(db):
 
     assert list(map(type, outcomes)) == [Admitted, Postponed, Admitted, Admitted]
     fleet_setup.assert_exact(db)
+
+
+def failed_create(ctx, body):
+    made = created(ctx, body)
+    leased = operations.lease(ctx.database, made.operation_id, "worker", 60)
+    NodeScope(ctx.database, ctx).call(failed, leased, "its snapshot is damaged", is_absent=True)
+    return made
+
+
+def test_failed_create_counts_as_an_instance_while_it_holds_an_address(db):
+    ctx = placement_setup.context(db)
+    host(ctx, "a", "dmz", "lan")
+    define(ctx, **THREE)
+    set_quota(db, instances=2, cpus=1)
+    failed_create(ctx, {})
+    first = failed_create(ctx, PROD)
+    failed_create(ctx, PROD)
+
+    refusal = refused(create(ctx, PROD))
+
+    assert (refusal.code, used(db, "instances"), used(db, "cpus")) == (EXCEEDED, 2, 0)
+    dry_run = explain(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **PROD))
+    assert dry_run.charged_to["refuses"] == {"code": EXCEEDED, "detail": refusal.detail}
+    deleting = delete_instance(ctx, first.uuid, None)
+    assert refused(create(ctx, PROD)).code == EXCEEDED
+    assert settle(db, operations.lease(db, deleting.operation_id, "worker", 60))
+    created(ctx, PROD)
+    assert used(db, "instances") == 2
+    fleet_setup.assert_exact(db)
+
+
+def test_dry_run_and_create_name_the_same_cause_if_range_and_quota_are_full(db):
+    ctx = placement_setup.context(db)
+    host(ctx, "a", "lan")
+    define(ctx, **THREE | {"range": "192.0.2.10-192.0.2.10"})
+    set_quota(db, instances=1)
+    created(ctx, PROD)
+
+    refusal = refused(create(ctx, PROD))
+
+    dry_run = explain(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **PROD))
+    assert dry_run.charged_to["refuses"] == {"code": refusal.code, "detail": refusal.detail}

@@ -2,10 +2,10 @@
 
 from unittest.mock import patch
 
+from fleet.services.audit import domain_audit, domain_repairs, ledger_rebuild, survey
+from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.disk_snapshots import rebuild as snapshot_rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
-from fleet.services.recovery import domain_audit
-from fleet.services.recovery.restore import discard_open_work
 from tests.overlap import choices
 from tests.overlap.steps.base import ADMIN, require, step
 from tests.overlap.world import World
@@ -27,7 +27,9 @@ def restore_ledger(world, by_hand=""):
     world.db.sqlite.load(world.backup)
     world.backup = None
     world.was_restored = True
-    if not by_hand:
+    if by_hand:
+        survey.begin(world.db)  # the reconciler does this when MariaDB shows the load, which SQLite cannot
+    else:
         discard_open_work(world.db, ADMIN.by)
     world.clock.sleep(RESTORE_SECONDS)
     world.start_control_plane()
@@ -40,17 +42,17 @@ def restore_ledger(world, by_hand=""):
             node.sample()
 
 
-@step(0, choices.after_restore)
+@step(0, choices.after_backup)
 def rebuild_ledger(world):
     list(snapshot_rebuild.rebuild(world.db, DiskSnapshotStore(world.ctx.settings), ADMIN.by, dry_run=False))
-    list(domain_audit.rebuild(world.ctx, _audit(world), ADMIN.by, dry_run=False))
+    list(ledger_rebuild.rebuild(world.ctx, _audit(world), ADMIN.by, dry_run=False))
 
 
 def delete_domain(world, name, instance_name):
     """`fleet ctl audit-domains --delete`. Only the settling does this."""
     whole = _audit(world)
     found = whole.one(world.uuids[instance_name], name, has_domain=True)
-    domain_audit.delete_domain(world.ctx, whole, found, ADMIN.by)
+    domain_repairs.delete_domain(world.ctx, whole, found, ADMIN.by)
 
 
 def _audit(world: World) -> domain_audit.Audit:

@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from fleet.ledger.records import disk_snapshots, instances, operations
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.services.access.authentication import Caller
 from fleet.services.scheduling.place import Refusal
 from tests.overlap.choices import Choices

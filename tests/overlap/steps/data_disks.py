@@ -3,9 +3,9 @@
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState
 from fleet.model.request import InstanceRequest
-from fleet.services.operations import disk_move_requests
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.disks import disk_move_requests
+from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from tests.overlap import choices
 from tests.overlap.choices import one_of
 from tests.overlap.guests import Guest

@@ -2,7 +2,7 @@
 
 from fleet.model.instance_group import GroupRequest
 from fleet.model.request import InstanceRequest
-from fleet.services.operations import create_group as groups
+from fleet.services.operations.creation import create_group as groups
 from fleet.services.scheduling.place import Refusal
 from tests.overlap import choices
 from tests.overlap.choices import one_of

@@ -1,8 +1,8 @@
 """Dedicated cores, huge pages and devices."""
 
 from fleet.model.request import InstanceRequest
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.resize import resize_instance
+from fleet.services.operations.changes.resize_requests import resize_instance
+from fleet.services.operations.creation.create import create_instance
 from tests.overlap import choices, hardware
 from tests.overlap.choices import one_of
 from tests.overlap.ledger import TENANTS

@@ -1,17 +1,17 @@
 """Users' commands for instances."""
 
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.fork import fork as fork_instance
-from fleet.services.operations.fork import fork_request
-from fleet.services.operations.migrate import migrate_instance
-from fleet.services.operations.power import change_power
-from fleet.services.operations.resize import resize_instance
-from fleet.services.operations.update import update_instance
+from fleet.services.operations.changes.resize_requests import resize_instance
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.creation.fork import fork as fork_instance
+from fleet.services.operations.creation.fork import fork_request
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.moves.migration_requests import migrate_instance
+from fleet.services.operations.power.power import change_power
 from fleet.services.scheduling.survival_proof import UNPROTECTED
 from fleet.services.tasks import loss_report
 from tests.overlap import choices, neighbours

@@ -3,7 +3,7 @@
 from fleet.agent.panic_watch import PanicWatch
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.update import InstanceUpdate
-from fleet.services.operations.update import update_instance
+from fleet.services.operations.changes.update import update_instance
 from tests.overlap import choices
 from tests.overlap.choices import one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS

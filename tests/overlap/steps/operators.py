@@ -11,13 +11,14 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.resources import Amounts
 from fleet.services.access import claims
+from fleet.services.audit import domain_audit, domain_repairs
+from fleet.services.audit.adopt import adopt as adopt_domain
 from fleet.services.backtest.comparison import compare
 from fleet.services.inventory import nodes
-from fleet.services.operations import finish_migration
-from fleet.services.operations.cancel import cancel as cancel_operation
-from fleet.services.operations.retry import retry as retry_operation
-from fleet.services.recovery import domain_audit, lost_node, removed_node
-from fleet.services.recovery.adopt import adopt as adopt_domain
+from fleet.services.operations.engine.cancel import cancel as cancel_operation
+from fleet.services.operations.engine.retry import retry as retry_operation
+from fleet.services.operations.moves import finish_migration
+from fleet.services.recovery import lost_node, removed_node
 from fleet.services.tasks import drain as drain_task
 from fleet.services.tasks import evacuate as evacuate_task
 from fleet.services.tasks import rebalance as rebalance_task
@@ -112,6 +113,7 @@ def _evacuate(world: World, name: str, **options) -> None:
     planned = evacuate_task.preview(world.ctx, name, **options)
     task = evacuate_task.start(world.ctx, planned, ADMIN)
     world.losses.evacuate(planned)
+    node.is_registered = True  # a removed node is listed again, and gets its token when it is switched on
     if not world.was_restored:
         world.invariants.contents.follow_dry_run(replace(planned, id=task.id), options.get("snapshots", {}))
 
@@ -132,7 +134,7 @@ def grow_disk(world, name):
 def correct_size(world, name):
     instance = instance_named(world, name)
     found = domain_audit.audit(world.ctx, instance.node).false_size(instance.uuid, None)
-    domain_audit.correct_size(world.ctx, found, ADMIN.by)
+    domain_repairs.correct_size(world.ctx, found, ADMIN.by)
 
 
 @step(0.7)

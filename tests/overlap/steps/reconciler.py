@@ -1,7 +1,8 @@
 """The reconciler's duties, and the passing of time."""
 
+from fleet.services.audit import survey
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.recovery import fencing, removed_node
+from fleet.services.recovery import removed_node, returned_instances
 from fleet.services.tasks import runner
 from fleet.services.tasks import steps as task_steps
 from tests.overlap import choices
@@ -34,10 +35,11 @@ def freeze(world, name, trouble=""):
 
 DUTIES = {
     "missing": lambda world: world.reconciler.mark_missing(),
-    "returned": lambda world: fencing.restore_returned(world.ctx),
+    "returned": lambda world: returned_instances.resume_returned(world.ctx),
     "stranded": lambda world: removed_node.end_stranded(world.ctx),
     "stalled": lambda world: task_steps.withdraw_stalled_after_end(world.ctx),
     "waiting": lambda world: world.wait_queue.advance(),
+    "survey": lambda world: survey.advance(world.ctx),
     "store": lambda world: catalogue.tidy(world.ctx),
     "counters": lambda world: world.reconciler.run_pass("interval"),
 }

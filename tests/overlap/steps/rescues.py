@@ -1,9 +1,9 @@
 """Rescues."""
 
-from fleet.services.operations.rescue import rescue_instance
+from fleet.services.operations.power.rescue import rescue_instance
 from tests.overlap import choices
 from tests.overlap.steps.base import instance_named, placed, step
-from tests.support.rescue_setup import rescue_image
+from tests.support.services.rescue_setup import rescue_image
 
 
 @step(0, choices.stopped_guests)

@@ -1,15 +1,15 @@
 """Taking, restoring and losing snapshots."""
 
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
-from fleet.services.operations import snapshot_schedule
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.restore import restore_instance
-from fleet.services.operations.snapshot import take_snapshot
-from fleet.services.operations.update import update_instance
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.snapshots import snapshot_schedule
+from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.services.operations.snapshots.snapshot import take_snapshot
 from tests.overlap import choices
 from tests.overlap.choices import one_of
 from tests.overlap.steps.base import ADMIN, instance_named, placed, require, snapshot_named, step

@@ -14,10 +14,10 @@ from urllib3.connection import HTTPConnection
 from fleet.agent.api_client import NodeApiClient, check_access
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.model.errors import ApiUnavailable, FencedOff
+from fleet.model.errors import ApiUnavailable, OperationLeaseLost
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.base.calls import ping
-from tests.support.scripted_api import scripted_api
+from tests.support.api.scripted_api import scripted_api
 
 OK = (200, b"null")
 DROP = None
@@ -96,7 +96,7 @@ def test_client_stays_with_the_host_that_answers(serve, tmp_path: Path, failure)
     servers = serve(answers), serve(answers)
     with closing(NodeApiClient(settings_of(tmp_path, ",".join(server.url for server in servers)))) as client:
         client.call(ping)
-        with pytest.raises(FencedOff):
+        with pytest.raises(OperationLeaseLost):
             client.call(ping)
     assert sorted(len(server.peers) for server in servers) == [1, 2]
 
@@ -131,7 +131,7 @@ def test_transfer_streams_both_ways_and_changes_the_host_after_a_failure(tmp_pat
             assert b"".join(pieces) == b'"disk"'
         with client.transfer("PUT", "file", iter([b"di", b"sk"]), 4):
             pass
-        with pytest.raises(FencedOff), client.transfer("GET", "file"):
+        with pytest.raises(OperationLeaseLost), client.transfer("GET", "file"):
             pass
 
     failed, working = sorted([one.seen, two.seen], key=len)

@@ -10,8 +10,8 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
-from fleet.services.operations.hardware import Equipment
-from tests.support.sysfs_tree import SysfsTree
+from fleet.services.operations.boot.hardware import Equipment
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 CARD = "0000:3b:00.0"
 

@@ -17,7 +17,7 @@ from fleet.model.findings import Verdict
 from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
 from fleet.storage.directory import checks as storage_check
 from fleet.storage.pool import QemuUser
-from tests.support.pci_bus import AUDIO, GPU, add_device
+from tests.support.hosts.pci_bus import AUDIO, GPU, add_device
 
 EMULATING = Host(version="", domain_type="qemu", arch="x86_64", max_vcpus=8)
 THIS_USER = QemuUser(os.geteuid(), os.getegid())
@@ -143,6 +143,13 @@ def test_folder_that_qemu_cannot_enter_fails(tmp_path):
 def test_skipped_ownership_has_its_true_reason(tmp_path, host, why):
     first, *_ = storage_check.check_storage(tmp_path, None, is_shared=False, has_libvirt=host is not None)
     assert (first.verdict, first.found) == (Verdict.SKIPPED, why)
+
+
+@pytest.mark.parametrize(
+    ("closed", "verdict"), [((), Verdict.WARNING), (("dmz",), Verdict.FAILED), (("dmz", "old"), Verdict.WARNING)]
+)
+def test_second_name_fails_only_if_it_opens_a_closed_network(closed, verdict):
+    assert host_check.check_second_name(["dmz", "old"], closed).verdict is verdict
 
 
 def test_command_goes_on_without_libvirt_and_api(tmp_path, capsys):

@@ -9,12 +9,12 @@ from types import SimpleNamespace
 import pytest
 from starlette.testclient import TestClient
 
-from fleet.api import quotas
+from fleet.api import throttles
 from fleet.api.problems import CODES
 from fleet.api.protocol import UPLOAD
 from fleet.services.access.admin_key import ensure_admin_key
-from tests.e2e.served import METRICS, As, assert_problem
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
+from tests.support.api.served import METRICS, As, assert_problem
 
 KEYS = "/auth/namespaces/system/keys"
 SHAPE = {"cpus": 1, "memory_mb": 128}
@@ -65,7 +65,7 @@ def test_only_authorized_upload_lifts_deadline(admin: As, authorized: bool) -> N
 
 def test_explanations_are_rate_limited_per_namespace(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0, thread_time=itertools.count(step=3).__next__)
-    monkeypatch.setattr(quotas, "time", clock)
+    monkeypatch.setattr(throttles, "time", clock)
     admin.post("/auth/namespaces", {"name": "ci"})
     tenant = login(admin, admin.post("/auth/namespaces/ci/keys", {"name": "k"}).json())
 
@@ -76,9 +76,9 @@ def test_explanations_are_rate_limited_per_namespace(admin: As, monkeypatch: pyt
     assert tenant.post("/placements/explain", SHAPE).status_code == 200
 
 
-def test_capacity_and_dry_runs_share_the_quota_of_explanations(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capacity_and_dry_runs_share_the_throttle_of_explanations(admin: As, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0, thread_time=itertools.count(step=3).__next__)
-    monkeypatch.setattr(quotas, "time", clock)
+    monkeypatch.setattr(throttles, "time", clock)
     capacity = "/placements/capacity?cpus=1&memory_mb=64"
     migrate = "/instances/7c3f0f4e-6a2b-4f0e-9d51-1f0c7d0f8b11/migrate"
 

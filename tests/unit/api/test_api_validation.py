@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import httpx
 import pytest
 
-from tests.e2e.served import METRICS, As, assert_problem
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
+from tests.support.api.served import METRICS, As, assert_problem
 
 LONG = "x" * 4000
 TEXTS: tuple[Any, ...] = (1, True, [], {}, LONG, "a\0b", "\ud800")

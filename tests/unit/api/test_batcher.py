@@ -6,7 +6,7 @@ import pytest
 
 from fleet.api import batcher
 from fleet.model.request import InstanceRequest
-from fleet.services.operations.create_batch import WaitingCreate
+from fleet.services.operations.creation.create_batch import WaitingCreate
 
 CREATE = WaitingCreate("ci", InstanceRequest(cpus=1, memory_mb=1))
 SECONDS = 60

@@ -10,7 +10,7 @@ import pytest
 from fleet.api.app import application
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import parse_placement_request
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
 
 DOCUMENT = application("any").openapi()
 SCHEMAS = DOCUMENT["components"]["schemas"]

@@ -16,7 +16,7 @@ import pytest
 from fleet.api import overload
 from fleet.api.metrics import PROBLEMS
 from fleet.api.overload import FLOOD_PLACES, PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
-from tests.support.api_client import ADMIN, TOKEN, admin_on_sqlite
+from tests.support.api.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
 NODE_TOKEN = "fleet-node.n1.secret"

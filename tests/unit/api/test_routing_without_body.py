@@ -6,7 +6,7 @@ import pytest
 from fastapi.routing import APIRoute
 
 from fleet.api.app import application
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
 
 UUID = "00000000-0000-4000-8000-000000000000"
 RAW_BODIES = {

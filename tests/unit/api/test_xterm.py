@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet.api import xterm
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
 
 BUNDLED = {"lib/xterm.js": "bundle", "css/xterm.css": "style"}
 UNBUNDLED = {

@@ -16,7 +16,7 @@ from fleet.model.body_problems import problems_of
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, parse_placement_request
 from fleet.model.ssh_key import parse_ssh_keys
-from tests.support.scripted_api import scripted_api
+from tests.support.api.scripted_api import scripted_api
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 OTHER_KEY = KEY[:-4] + "AAAA"

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.client import Client, WaitFailed
-from tests.support.scripted_api import DROPPED, scripted_api
+from tests.support.api.scripted_api import DROPPED, scripted_api
 
 CREATE = "instance create web --cpus 1 --memory 64M"
 MEMBERS = [

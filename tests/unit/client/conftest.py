@@ -1,7 +1,7 @@
 import pytest
 
 from fleet.client import Client
-from tests.support.scripted_api import scripted_api
+from tests.support.api.scripted_api import scripted_api
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import textwrap
 
 import pytest
 
-from tests.support.scripted_api import dead_host
+from tests.support.api.scripted_api import dead_host
 from tests.tidy.tree import ROOT
 
 PAGES = {page.name: page.read_text() for page in sorted([ROOT / "README.md", *ROOT.glob("docs/*/*.md")])}

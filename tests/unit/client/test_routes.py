@@ -6,7 +6,7 @@ import pytest
 
 from fleet.client import InvalidArgument
 from fleet.client.routes import honours_key, is_repeatable
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
 
 
 def test_keys_go_to_exactly_the_routes_that_honour_them(tmp_path):

@@ -17,7 +17,7 @@ from fleet.client import (
     Unreachable,
 )
 from fleet.client.session import BUSY_RETRIES_MAX
-from tests.support.scripted_api import DROPPED, dead_host, scripted_api
+from tests.support.api.scripted_api import DROPPED, dead_host, scripted_api
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
 OVERLOADED = (503, {"code": "overloaded"}, {"Retry-After": "2"})

@@ -7,7 +7,7 @@ import pytest
 
 from fleet.client.transport import Host, NoAnswer
 from tests.servers import wait_until
-from tests.support.scripted_api import DROPPED
+from tests.support.api.scripted_api import DROPPED
 
 SECONDS = 60
 

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.client import NotFound, WaitFailed, WaitTimeout, waiting
-from tests.support.scripted_api import DROPPED
+from tests.support.api.scripted_api import DROPPED
 
 CREATING = {"uuid": "u", "state": "creating", "operation_id": "op"}
 OPERATION = {"uuid": "op", "kind": "create", "instance_uuid": "u", "state": "running"}

@@ -15,7 +15,7 @@ from fleet.host_setup.virtual_functions import existing
 from fleet.model.page_reservation import parse_reservation
 from fleet.sysfs.pci import DEVICES
 from fleet.sysfs.topology import read_pages
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 CARD = "0000:18:00.0"
 DOMAIN = """<domain><devices><hostdev type='pci'><source>

@@ -15,7 +15,7 @@ from fleet.client import Response
 from fleet.loadtest.live import PROBLEMS_MAX, LiveRun, LoadEvent, events_of
 from fleet.loadtest.verify import GpuTracker
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
-from tests.support.load_stub import StubClient
+from tests.support.api.load_stub import StubClient
 
 WINDOW_S = 100
 

@@ -16,7 +16,7 @@ from fleet.loadtest.replay import plan, publishing
 from fleet.loadtest.verify import lost_instances, oversold_gpus, oversold_nodes
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import Arrival, InstanceShape, NodeSpec
-from tests.support.load_stub import StubClient
+from tests.support.api.load_stub import StubClient
 
 NODE = NodeSpec("n1", 32, 65536, 4000)
 GPU_NODE = NodeSpec("n2", 32, 65536, 4000, 2, "T4")

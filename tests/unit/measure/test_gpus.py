@@ -17,7 +17,7 @@ from fleet.measure.gpus import READ_SECONDS, contradictions, shortened
 from fleet.measure.sample import NodeSample, measure
 from fleet.model.config_value import ConfigError
 from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
-from tests.support.pci_bus import GPU, add_device
+from tests.support.hosts.pci_bus import GPU, add_device
 
 
 def a_file(folder: Path, text: str, name: str = "gpus.yml") -> Path:

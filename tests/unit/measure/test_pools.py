@@ -28,6 +28,9 @@ class SlowPool:
         self.scans += 1
         return 0
 
+    def has_undeletable(self):
+        return True
+
     def space(self):
         return PoolSpace(100 * GIB, self.free_gb * GIB)
 
@@ -65,3 +68,14 @@ def test_scan_that_spans_an_outage_is_repeated(monkeypatch):
     measured.measure(now=60)
 
     assert measured.latest.free_gb == 5
+
+
+def test_undeletable_leftover_stays_in_the_sample_between_two_scans():
+    pool = SlowPool()
+    pool.may_answer.set()
+    measured = pools._MeasuredPool(pool, 0, Decimal(1))
+
+    measured.measure(now=0)
+    measured.measure(now=15)
+
+    assert (measured.latest.has_undeletable, pool.scans) == (True, 1)

@@ -18,7 +18,7 @@ from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headro
 from fleet.model.domain import Domain, DomainState
 from fleet.model.units import GIB, MIB
 from fleet.storage.footprints import guests_occupied_mb
-from tests.support.recorded_machine import RESERVED, RecordedMachine, _return_or_raise, a_filesystem
+from tests.support.hosts.recorded_machine import RESERVED, RecordedMachine, _return_or_raise, a_filesystem
 
 PATHS = Paths(instances="/i", blobs="/b")
 

@@ -9,7 +9,7 @@ from fleet.model.hardware import Assignment
 from fleet.model.request import PlacementRequest
 from fleet.model.stock import Stock
 from fleet.placement.formats.document import inventory_form, inventory_of
-from tests.support.cell_offers import DEVICE, cell, supplies_of
+from tests.support.placement.cell_offers import DEVICE, cell, supplies_of
 
 DEDICATED = {"dedicated": True}
 

@@ -1,3 +1,5 @@
+import json
+
 import pytest
 
 from fleet.model.cluster_network import ClusterNetwork
@@ -23,6 +25,18 @@ BARE = ClusterNetwork(name="prod", node_network="lan", subnet="192.0.2.0/24")
         ({"subnet": "192.0.2.5/24"}, "its subnet is 192.0.2.0/24"),
         ({"subnet": "192.0.2.0"}, "is not a subnet"),
         ({"subnet": "169.0.0.0/8"}, "link-local"),
+        ({"second_subnet": "198.51.100.0/24"}, "are both IPv4"),
+        ({"second_subnet": "fd00::/64", "subnet": None}, "needs a subnet"),
+        ({"second_range": "fd00::1-fd00::5"}, "needs a second subnet"),
+        ({"second_subnet": "fd00::/64", "second_gateway": "192.0.2.1"}, "outside the subnet fd00::/64"),
+        ({"second_subnet": "fd00::/64", "second_range": "192.0.2.1-192.0.2.5"}, "outside the subnet fd00::/64"),
+        ({"second_subnet": "fd00::/64", "range": "192.0.2.1-192.0.2.5"}, "fd00::/64 needs a range too"),
+        ({"second_subnet": "fd00::/64", "second_range": "fd00::1-fd00::5"}, "192.0.2.0/24 needs a range too"),
+        ({"exclude": ["192.0.2.250-192.0.3.5"]}, "is outside 192.0.2.0/24"),
+        ({"exclude": ["fd00::5"]}, "is outside 192.0.2.0/24"),
+        ({"exclude": ["192.0.2.0/28"]}, "neither an address nor a range"),
+        ({"exclude": ["192.0.2.9-192.0.2.5"]}, "ends before it begins"),
+        ({"exclude": ["192.0.2.9"], "subnet": None}, "needs a subnet"),
         ({"name": "a/b"}, "is not a name"),
     ],
 )
@@ -37,3 +51,15 @@ def test_each_value_has_one_spelling():
     network = BARE.changed(given)
 
     assert (network.subnet, network.range, network.namespaces) == ("fd00::/64", "fd00::a-fd00::ff", ["a", "b"])
+
+
+def test_exclusions_have_one_spelling():
+    network = BARE.changed({"exclude": ["192.0.2.9 - 192.0.2.12", "192.0.2.5-192.0.2.5", "192.0.2.5"]})
+
+    assert network.exclude == ["192.0.2.9-192.0.2.12", "192.0.2.5"]
+
+
+def test_record_without_newer_settings_is_stored_as_0_4_0_reads_it():
+    known = {"name", "node_network", "subnet", "gateway", "dns", "range", "namespaces", "filter"}
+
+    assert json.loads(BARE.stored()).keys() == known

@@ -1,4 +1,4 @@
-"""The descent of a disk. `tests/faults/snapshots/test_history.py` has what each operation does to it."""
+"""The descent of a disk. `tests/services/disk_snapshots/test_history.py` has what each operation does to it."""
 
 from fleet.model import descent
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.spelling import COMPARED_MAX, nearest
+from fleet.model.spelling import COMPARED_MAX, nearest, nearest_but_siblings
 
 NODES = ("host-a", "host-b", "sim-01")
 
@@ -22,6 +22,21 @@ NODES = ("host-a", "host-b", "sim-01")
 )
 def test_only_the_most_similar_names_are_suggested(typed: str, meant: list[str]) -> None:
     assert nearest(typed, NODES) == meant
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("host-c", []),
+        ("sim-02", []),
+        ("sim2", []),
+        ("sim01", ["sim-01"]),
+        ("hosta", ["host-a"]),
+        ("smi-01", ["sim-01"]),
+    ],
+)
+def test_another_member_of_a_series_is_not_suggested(typed: str, meant: list[str]) -> None:
+    assert nearest_but_siblings(typed, NODES) == meant
 
 
 def test_name_is_found_among_more_than_are_compared() -> None:

@@ -19,8 +19,8 @@ from fleet.placement.pipeline import decide
 from fleet.placement.stage import own_strategies
 from fleet.placement.walk import NO_NODES, Try, Walk
 from tests.documents import a_document, a_node, a_request
-from tests.support.move_planning import World, request_for
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, request_for
+from tests.support.placement.surviving import destinations_of
 from tests.unit.placement.decisions import request_of
 
 PRESSED = {"under_cpu_pressure": True}

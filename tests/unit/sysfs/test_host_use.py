@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from fleet.sysfs.host_use import has_ipv4_address, read_host_uses
-from tests.support.sysfs_tree import BUS, SysfsTree
+from tests.support.hosts.sysfs_tree import BUS, SysfsTree
 
 DISK = "0000:3b:00.0"
 CARD = "0000:18:00.0"

@@ -1,7 +1,7 @@
 """The PCI devices of a host, on stand-in trees."""
 
 from fleet.sysfs.pci import read_bus
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 CARD = "0000:18:00.0"
 

@@ -2,7 +2,7 @@
 
 from fleet.sysfs.pci import read_bus
 from fleet.sysfs.topology import Cell, CellPages, read_cells, read_pages
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 DISK = "0000:3b:00.0"
 

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 
 from fleet.api.routers.page import ROOT
-from tests.support.event_page import KNOWN
+from tests.support.api.event_page import KNOWN
 
 TABLE = re.compile(r"^export const [A-Z]+ = \{$(.*?)^\};", re.MULTILINE | re.DOTALL)
 KEY = re.compile(r'^  ("[^"]+"|\w+):', re.MULTILINE)

@@ -27,7 +27,7 @@ from fleet.api.schemas import (
     source,
 )
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.records import audit_names
+from fleet.ledger.records.history import audit_names
 from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
 from fleet.model.input_errors import kind_of

@@ -13,13 +13,13 @@ from fleet.api import problems
 from fleet.api.console_relay import ConsoleRelay
 from fleet.api.dependencies import NODES_ONLY, authenticate, client_address, resolve_instance, uuid_or_name
 from fleet.api.metrics import PROBLEMS
-from fleet.api.quotas import AttachedConsoles, ConsoleThreads
 from fleet.api.routers.instances import visible_instance
+from fleet.api.throttles import AttachedConsoles, ConsoleThreads
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import FleetError, Forbidden, NoSuch
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations.attach import attach, detach
+from fleet.services.operations.node.attach import attach, detach
 from fleet.telemetry import get_logger
 
 # A browser cannot set a header on a WebSocket, so it offers two subprotocols: this one, and one that holds its token.

@@ -11,8 +11,8 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
-from fleet.ledger.records import backtests
-from fleet.ledger.records.backtests import BacktestState
+from fleet.ledger.records.history import backtests
+from fleet.ledger.records.history.backtests import BacktestState
 from fleet.model.backtest import BacktestRequest
 from fleet.services.backtest import jobs
 

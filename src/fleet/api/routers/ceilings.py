@@ -11,7 +11,7 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
-from fleet.ledger.records import ceilings
+from fleet.ledger.records.access import ceilings
 from fleet.model.body_problems import StrictModel
 from fleet.model.rate_limits import DiskIops, DiskRate, NetworkRate
 from fleet.model.request import Name

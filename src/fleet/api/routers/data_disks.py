@@ -10,18 +10,18 @@ from starlette.responses import Response
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, RetryKeyDep
 from fleet.api.disk_schemas import AddDiskBody, DiskChangeAnswer, MoveDiskBody, UpdateDiskBody
 from fleet.api.problems import errors
-from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import POLL_SECONDS, refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
+from fleet.api.throttles import CpuThrottle
 from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.disk_dry_run import foresee, foresee_move
-from fleet.services.operations import disk_move_requests
-from fleet.services.operations.disk_requests import (
+from fleet.services.operations.disks import disk_move_requests
+from fleet.services.operations.disks.disk_requests import (
     AddDisk,
     ChangingDisk,
     DiskRequest,
@@ -107,8 +107,8 @@ async def move_disk(
             )
         return _response(ctx, result)
 
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await (quota.run(caller.namespace, respond) if body.dry_run else run_sync(respond))
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await (throttle.run(caller.namespace, respond) if body.dry_run else run_sync(respond))
 
 
 @router.delete("/{uuid}/disks/{name}", operation_id="instance_disk_remove", responses=errors(404, 409, 422), **ACCEPTED)
@@ -132,8 +132,8 @@ async def _dry_run(request: Request, ctx: Context, caller: Caller, uuid: str, wa
     def preview() -> Response:
         return _response(ctx, foresee(ctx, uuid, caller.scope, wanted, names_nodes=sees_nodes(ctx, caller)))
 
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await quota.run(caller.namespace, preview)
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await throttle.run(caller.namespace, preview)
 
 
 def _response(ctx: Context, result: ChangingDisk | Refusal) -> Response:

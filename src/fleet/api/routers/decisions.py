@@ -11,13 +11,13 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.routers.placements import DecisionAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import Anything, ResponseModel, Timestamp, json_response
-from fleet.ledger.records.decisions import listing
+from fleet.api.throttles import CpuThrottle
+from fleet.ledger.records.history.decisions import listing
 from fleet.services.explaining import decisions, timeline
 
 router = make_router("decisions", "/decisions")
@@ -67,8 +67,8 @@ async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uu
 
     config = await run_sync(ctx.configuration)
     if row.outcome == "refused" and config.survive == "node":  # the proofs of its remedies can take seconds
-        quota: ExplainQuota = request.app.state.explain_quota
-        return await quota.run(caller.namespace, respond)
+        throttle: CpuThrottle = request.app.state.explain_throttle
+        return await throttle.run(caller.namespace, respond)
     return await run_sync(respond)
 
 

@@ -29,7 +29,7 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import FILE_CONTENT, streamed
-from fleet.ledger.records import disk_snapshots
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
@@ -44,9 +44,9 @@ from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
-from fleet.services.operations.restore import restore_instance
-from fleet.services.operations.snapshot import take_snapshot
-from fleet.services.operations.snapshot_transfers import Download
+from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.services.operations.snapshots.snapshot import take_snapshot
+from fleet.services.operations.snapshots.snapshot_transfers import Download
 from fleet.services.scheduling.place import Refusal
 from fleet.telemetry import get_logger, logged_errors
 

@@ -11,7 +11,7 @@ from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
 from fleet.services.base.context import Context
-from fleet.services.explaining import timeline
+from fleet.services.explaining import node_timeline, timeline
 
 SECONDS_MAX: Final = 100 * 366 * 86_400
 Level = Literal["info", "warning", "error"]
@@ -87,7 +87,7 @@ class EventSearch(Paging):
     def node_scheduling(self, ctx: Context, node: str) -> Page[ScheduledAnswer]:
         cursor = self.match(rf"{POSITION}\.(\d{{1,6}})")
         after = (int(cursor[1]), cursor[2], int(cursor[3])) if cursor else None
-        found = timeline.of_node(
+        found = node_timeline.of_node(
             ctx, node, limit=self.limit, newest_first=self.newest_first, after=after, wanted=self.filter()
         )
         items = [

@@ -16,13 +16,16 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
 from fleet.model.fencing import FenceAction, FencingState, Power
 from fleet.model.request import Name
-from fleet.services.tasks import fence
+from fleet.services.fencing import fence
 
 router = make_router("nodes")
 
 
 class FenceBody(StrictModel):
-    check: bool = Field(default=False, description="Only read the power state; this fails if a live node reads as off")
+    check: bool = Field(
+        default=False,
+        description="Only read the power state, and test Ceph's blocklist; this fails if a live node reads as off",
+    )
 
 
 class FencingAnswer(ResponseModel):

@@ -11,13 +11,13 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.problems import errors
-from fleet.api.quotas import ConsoleThreads, ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import sees_nodes, visible_instance
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, json_response
+from fleet.api.throttles import ConsoleThreads, CpuThrottle
 from fleet.ledger.nodes import loads, node_registry
-from fleet.ledger.records.instance_search import UUID_FILTERS_MAX
+from fleet.ledger.records.instance_queries.instance_search import UUID_FILTERS_MAX
 from fleet.model.errors import Forbidden
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
@@ -117,5 +117,5 @@ async def top(
         )
         return json_response(answer.model_dump())
 
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await quota.run(caller.namespace, work)
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await throttle.run(caller.namespace, work)

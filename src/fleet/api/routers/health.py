@@ -12,7 +12,7 @@ from fleet.api.metrics import exposition
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import response_in_parts
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.errors import Unauthenticated
 from fleet.services.base.configuration import strategy_problem
 
@@ -35,13 +35,14 @@ async def healthz(ctx: ContextDep) -> HealthAnswer:
 @router.get("/readyz", operation_id="readyz")
 @reads_only
 def readyz(ctx: ContextDep) -> HealthAnswer:
-    """Check that the database answers. Redis is not checked: an outage only delays work. HEAD works too.
+    """Check that the database answers, and that no write has just failed for its full disk. HEAD works too.
 
-    `placement_strategy` says whether the cluster's strategy is installed here. If not, this process places only
-    requests that name another strategy.
+    Redis is not checked: an outage only delays work. `placement_strategy` says whether the cluster's strategy is
+    installed here. If not, this process places only requests that name another strategy.
     """
     # Bypass the cache: a readiness probe must not keep an old configuration alive for later requests.
     problem = strategy_problem(cluster_config.load(ctx.database))
+    ctx.database.require_room()
     return HealthAnswer(status="ok", database="ok", placement_strategy=problem or "ok")
 
 
@@ -53,5 +54,5 @@ def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
         raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control host")
     state = request.app.state
-    parts = exposition(state.gauges, state.replication, state.certificate_expiry)
+    parts = exposition(state.gauges, state.replication, state.certificate_expiry())
     return response_in_parts(parts, CONTENT_TYPE_PLAIN_0_0_4)

@@ -3,7 +3,7 @@
 import asyncio
 import hmac
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from io import FileIO
 from typing import Annotated, Final, Self
 from urllib.parse import urlsplit
@@ -40,7 +40,7 @@ from fleet.model.request import Arch, Name
 from fleet.model.resources import AMOUNT_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.images import copies, mirror, registry
+from fleet.services.images import boot_check, copies, mirror, registry
 from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile
 from fleet.services.images.registry import NewImage, Source
 from fleet.storage.formats.image_file import BadImage
@@ -120,6 +120,7 @@ class ImageAnswer(ResponseModel):
     initrd_url: NullIfEmpty = source("initrd.url", None)
     has_copy: bool = Field(description="Whether this control host has its files; if not, nodes may need the URL")
     created_at: Timestamp
+    warnings: list[str] = Field(description="Only in the answer to an addition")
 
 
 class FileAnswer(ResponseModel):
@@ -127,8 +128,8 @@ class FileAnswer(ResponseModel):
     size_bytes: int
 
 
-def _answer(ctx: Context, caller: Caller, image: Image) -> ImageAnswer:
-    answer = ImageAnswer.of(image, has_copy=copies.has_copy(ctx, image))
+def _answer(ctx: Context, caller: Caller, image: Image, warnings: Sequence[str] = ()) -> ImageAnswer:
+    answer = ImageAnswer.of(image, has_copy=copies.has_copy(ctx, image), warnings=list(warnings))
     if caller.read_only or not caller.is_admin:  # the query of a signed URL gives access to the file
         answer.url = answer.url and without_queries(answer.url)
         answer.initrd_url = answer.initrd_url and without_queries(answer.initrd_url)
@@ -178,7 +179,8 @@ async def add_image(
     response.headers["Location"] = f"/images/{body.name}"
     image = await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions)
     mirror.announce(ctx, auth.secret, image.file.sha256)
-    return await run_sync(_answer, ctx, caller, image)
+    warnings = await run_sync(boot_check.warnings_about, ctx, image)
+    return await run_sync(_answer, ctx, caller, image, warnings)
 
 
 @router.get("/{name}", operation_id="image_show", responses=errors(404))

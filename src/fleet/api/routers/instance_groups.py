@@ -14,12 +14,12 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.problems import errors
-from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, json_response
-from fleet.ledger.records.group_turns import TURN_SECONDS
+from fleet.api.throttles import CpuThrottle
+from fleet.ledger.records.requests.group_turns import TURN_SECONDS
 from fleet.model.errors import GroupInProgress
 from fleet.model.instance_group import GroupRequest
 from fleet.placement.explain.brief import brief_of
@@ -27,7 +27,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.operations.create_group import create_group, preview_group
+from fleet.services.operations.creation.create_group import create_group, preview_group
 from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
 
@@ -70,13 +70,13 @@ async def create(
     namespace = caller.namespace
     if body.instance.namespace not in {None, namespace}:
         namespace = await run_sync(namespaces.target, ctx.database, caller, body.instance.namespace)
-    quota: ExplainQuota = request.app.state.explain_quota if body.dry_run else request.app.state.group_quota
+    throttle: CpuThrottle = request.app.state.explain_throttle if body.dry_run else request.app.state.group_throttle
     if body.dry_run:
-        return await quota.run(caller.namespace, partial(_preview, ctx, caller, namespace, body))
+        return await throttle.run(caller.namespace, partial(_preview, ctx, caller, namespace, body))
     deadline = time.monotonic() + TURN_SECONDS + 1  # longer than the turn of a process that has died
     while True:
         try:
-            return await quota.run(namespace, partial(_create, ctx, caller, namespace, body, key))
+            return await throttle.run(namespace, partial(_create, ctx, caller, namespace, body, key))
         except GroupInProgress:
             if time.monotonic() >= deadline:
                 raise

@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from fleet.api.create_route import CreateRoute
 from fleet.api.dependencies import KEY_PARAMETER, CallerDep, ContextDep, InstancePath, RetryKeyDep, retry_key
+from fleet.api.earlier_clients import with_implied_restart
 from fleet.api.instance_schemas import (
     AcceptedAnswer,
     ConsoleAnswer,
@@ -27,16 +28,17 @@ from fleet.api.instance_schemas import (
 )
 from fleet.api.paging import Page
 from fleet.api.problems import errors, problem
-from fleet.api.quotas import ConsoleThreads, ExplainQuota
 from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.resize_schemas import ResizeAnswer, ResizeBody
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
-from fleet.ledger.records import instances, tasks
-from fleet.ledger.records.instance_search import Position
+from fleet.api.throttles import ConsoleThreads, CpuThrottle
+from fleet.ledger.records import instances
+from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_warnings import guest_warnings, is_quick_to_check
 from fleet.model.lifecycle import OperationKind
@@ -50,17 +52,20 @@ from fleet.services.explaining.explain import Explanation, explain_again
 from fleet.services.explaining.stop_advice import checked_stop_advice
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
+from fleet.services.inventory import guest_lacks
 from fleet.services.monitoring import hardware_map
-from fleet.services.operations import node_queries
-from fleet.services.operations.create_batch import WaitingCreate
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.forecast import Forecast
-from fleet.services.operations.fork import fork, fork_request
-from fleet.services.operations.migrate import migrate_instance, require_bandwidth_limit
-from fleet.services.operations.migration_destinations import ONLY_ADMIN_NAMES_NODE
-from fleet.services.operations.power import change_power
-from fleet.services.operations.resize import Resizing, finished_resize, resize_instance
-from fleet.services.operations.update import update_instance
+from fleet.services.operations import acceptance
+from fleet.services.operations.changes.resize_requests import Resizing, finished_resize, resize_instance
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation import joining
+from fleet.services.operations.creation.create_batch import WaitingCreate
+from fleet.services.operations.creation.fork import fork, fork_request
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.moves.forecast import Forecast
+from fleet.services.operations.moves.migration_destinations import ONLY_ADMIN_NAMES_NODE
+from fleet.services.operations.moves.migration_requests import migrate_instance, require_bandwidth_limit
+from fleet.services.operations.node import node_queries
+from fleet.services.operations.power.power import change_power
 from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import make_room
@@ -140,7 +145,8 @@ def _answers(ctx: Context, caller: Caller, views: list[InstanceView]) -> list[In
     held = hardware_map.of_instances(ctx.database, views)
     if held and not sees_nodes(ctx, caller):
         held = {}
-    return [instance_answer(view, held.get(view.uuid)) for view in views]
+    lacks = guest_lacks.of_instances(ctx.database, views)
+    return [instance_answer(view, held.get(view.uuid), lacks.get(view.uuid, ())) for view in views]
 
 
 def _accepted(result: object) -> Response:
@@ -155,6 +161,7 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
     # This is the hot path: `CreateRoute` passes these three arguments, and no response model is applied.
     require_right_to_addresses(caller, body)
+    body = with_implied_restart(body, request.headers.get("user-agent", ""))
     key = await retry_key(request, caller, request.headers.get("idempotency-key"))
     state = request.app.state
     namespace = caller.namespace
@@ -181,6 +188,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     if body.ssh_keys or body.user_data:
         # A thread delays the answer, so that the client's next create can miss the next batch.
         warnings += guest_warnings(body) if is_quick_to_check(body) else await run_sync(guest_warnings, body)
+    if body.fixed_addresses:
+        warnings += await run_sync(joining.address_warnings, state.context, body)
     if (body.placement_rules or body.affinity_spec) and misspellings.may_misspell_tags(body):
         warnings += await run_sync(misspellings.tag_warnings, state.context, namespace, body)
     content = _with_warnings(content, warnings)
@@ -217,8 +226,11 @@ def list_instances(
 @router.get("/{uuid}", operation_id="instance_show", responses=errors(404))
 @reads_only
 def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> InstanceAnswer:
-    """Show an instance."""
-    return _answers(ctx, caller, [visible_instance(ctx, caller, uuid)])[0]
+    """Show an instance, with the actions that it accepts now."""
+    instance = visible_instance(ctx, caller, uuid)
+    answer = _answers(ctx, caller, [instance])[0]
+    answer.actions = acceptance.actions(ctx.database, instance)
+    return answer
 
 
 @router.patch("/{uuid}", operation_id="instance_update", response_model=UpdatedAnswer, responses=errors(404, 409))
@@ -424,6 +436,7 @@ async def migrate(
         require_bandwidth_limit(ctx.database, instance, body.bandwidth_mb)
         forecast = Forecast(ctx)
         to = forecast.migrate(instance, body.node, replaces_devices=caller.is_admin)
+        acceptance.require_accepted(OperationKind.MIGRATE, acceptance.read_situation(ctx.database, uuid, None))
         if isinstance(to, Refusal):
             return refused(to)
         seconds = expected_seconds(
@@ -447,6 +460,6 @@ async def migrate(
         return refused(result) if isinstance(result, Refusal) else _accepted(result)
 
     if body.dry_run:
-        quota: ExplainQuota = request.app.state.explain_quota
-        return await quota.run(caller.namespace, preview)
+        throttle: CpuThrottle = request.app.state.explain_throttle
+        return await throttle.run(caller.namespace, preview)
     return await run_sync(begin)

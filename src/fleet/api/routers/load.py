@@ -10,10 +10,10 @@ from pydantic import Field
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.quotas import ConsoleThreads
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.api.throttles import ConsoleThreads
 from fleet.ledger.nodes import load_history, node_registry
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
 from fleet.model.request import Name

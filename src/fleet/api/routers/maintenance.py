@@ -1,7 +1,6 @@
 """`/maintenance`: emptying nodes in waves, for an operator's tool. Admin only."""
 
 import re
-from dataclasses import asdict
 from typing import Final
 
 from pydantic import BaseModel, Field, field_validator
@@ -102,7 +101,7 @@ def _answer(found: Maintenance) -> MaintenanceAnswer:
         idle_seconds=found.idle_seconds,
         expected_moves=found.expected_moves,
         warnings=list(found.warnings),
-        **asdict(Options.of(found.task)),
+        **Options.of(found.task.details).by_name(),
     )
 
 

@@ -24,7 +24,7 @@ from fleet.model.request import Name
 from fleet.model.resources import Amounts
 from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
-from fleet.services.access.namespaces import KeyRing
+from fleet.services.access.key_ring import KeyRing
 
 router = make_router("namespaces", "/auth")
 GRACE_SECONDS_MAX: Final = 30 * 86_400

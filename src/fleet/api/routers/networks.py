@@ -13,7 +13,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, Timestamp, source
 from fleet.model.body_problems import StrictModel
-from fleet.model.cluster_network import ClusterNetwork, DnsServers, Namespaces, Range, Subnet
+from fleet.model.cluster_network import ClusterNetwork, DnsServers, Exclusions, Namespaces, Prefix, Range
 from fleet.model.fixed_addresses import HostAddress
 from fleet.services.access import networks
 
@@ -23,10 +23,14 @@ router = make_router("networks", "/networks")
 class NetworkFields(StrictModel):
     """Changes to a network. A field that is left out keeps its value; null or an empty list clears it."""
 
-    subnet: Subnet | None = None
+    subnet: Prefix | None = None
     gateway: HostAddress | None = None
     dns: DnsServers = Field(default_factory=list)
     range: Range | None = None
+    second_subnet: Prefix | None = None
+    second_gateway: HostAddress | None = None
+    second_range: Range | None = None
+    exclude: Exclusions = Field(default_factory=list)
     namespaces: Namespaces = Field(default_factory=list, description="empty: all may join")
     filter: bool = Field(default_factory=bool)  # a factory keeps the placeholder out of the OpenAPI document
 
@@ -38,9 +42,15 @@ class NetworkAnswer(ResponseModel):
     gateway: str | None = source("network.gateway")
     dns: list[str] = source("network.dns")
     range: str | None = source("network.range")
+    second_subnet: str | None = source("network.second_subnet", description="of the other IP version")
+    second_gateway: str | None = source("network.second_gateway")
+    second_range: str | None = source("network.second_range")
+    exclude: list[str] = source("network.exclude", description="addresses and ranges that fleet does not hand out")
     namespaces: list[str] = Field(description="empty: all may join; a tenant sees only its own")
     filter: bool = source("network.filter", description="applies only with a range")
-    addresses_total: int | None = source("room.total", None, "without gateway and DNS servers; null without a range")
+    addresses_total: int | None = source(
+        "room.total", None, "of the range with fewer free ones, without servers and exclusions; null without a range"
+    )
     addresses_used: int | None = source("room.used", None)
     addresses_free: int | None = source("room.free", None)
     created_at: Timestamp

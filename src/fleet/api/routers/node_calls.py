@@ -12,11 +12,14 @@ from fleet.api.routing import BareRoute, make_router, parse
 from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
+from fleet.services.audit import domain_comparison, safeguard
 from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
-from fleet.services.operations import backlog, begin, departures, finish_migration, guests, node_report, storage_waits
-from fleet.services.recovery import domain_comparison, safeguard, sole_writer, unblocking
+from fleet.services.operations.engine import backlog, begin, storage_waits
+from fleet.services.operations.moves import departures, finish_migration
+from fleet.services.operations.node import guests, node_report
+from fleet.services.recovery import live_node, sole_writer, unblocking
 
 # Importing a module registers its calls. `begin` imports the modules of all kinds of operations.
 MODULES: Final = (
@@ -31,6 +34,7 @@ MODULES: Final = (
     safeguard,
     sole_writer,
     unblocking,
+    live_node,
     sample_calls,
     copies,
 )

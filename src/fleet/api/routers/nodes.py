@@ -28,17 +28,18 @@ from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
 from fleet.model.input_errors import invalid
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.node_return import ReturnState
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
 from fleet.model.sample import hardware_problems
 from fleet.model.supply import Declarer, sums_of
 from fleet.model.task import PARALLEL, PARALLEL_MAX
+from fleet.services.audit.adopt import adopt
 from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.monitoring import hardware_map, pool_figures
 from fleet.services.recovery import lost_node, removed_node
-from fleet.services.recovery.adopt import adopt
 from fleet.services.tasks import drain, evacuate, evacuation_snapshots
 
 router = make_router("nodes", "/nodes")
@@ -135,6 +136,7 @@ class NodeAnswer(ResponseModel):
     mig_instances: list[SliceAnswer]
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
     ranks_last_until: Timestamp | None = Field(description="set after a create failed on this node")
+    return_state: ReturnState | None = Field(description="set while AUTO_RETURN brings the fenced node back")
     pressed_for: list[str] = Field(description="`cpu` or `memory` while the node is under pressure")
     registered_at: Timestamp
     sample_at: Timestamp | None
@@ -264,7 +266,7 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
     """Remove a node that has no instances.
 
     `lost` confirms that the node is dead and its guests are off: its operations end and its instances become `lost`.
-    Evacuate it first, because a removed node cannot be evacuated.
+    An evacuation of the removed node can still bring them back.
     """
     if lost:
         lost_node.give_up(ctx, name, caller)

@@ -20,7 +20,8 @@ from fleet.model.operation import OperationView
 from fleet.model.request import Name
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations import cancel, finish_migration, retry
+from fleet.services.operations.engine import cancel, retry
+from fleet.services.operations.moves import finish_migration
 
 router = make_router("operations", "/operations")
 

@@ -11,12 +11,12 @@ from starlette.responses import Response
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Paging
 from fleet.api.problems import BriefAnswer, RemedyAnswer, errors
-from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import require_right_to_addresses, sees_nodes, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
+from fleet.api.throttles import CpuThrottle
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
 from fleet.model.data_disks import DATA_DISKS_MAX, PoolName
@@ -32,7 +32,8 @@ from fleet.placement.stage import all_stages
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.explaining.explain import capacity, explain, explain_again
+from fleet.services.explaining.explain import explain, explain_again
+from fleet.services.explaining.shape_capacity import capacity
 from fleet.services.explaining.stop_advice import checked_stop_advice
 from fleet.services.scheduling import misspellings
 
@@ -95,7 +96,9 @@ class DecisionAnswer(BaseModel, extra="allow"):
     charged_to: PayerAnswer | None = None
     remedies: list[RemedyAnswer] | None = None
     brief: BriefAnswer | None = None
-    obstacle: str | None = Field(None, description="Present if a migration is refused, wherever the guest fits")
+    obstacle: str | None = Field(
+        None, description="Present if a migration or a resize is refused, wherever the guest fits"
+    )
     warnings: list[str] = Field([], description="Present if the real request would warn on the first ranked node")
 
 
@@ -206,8 +209,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             answer["nearest"] = list(nearest)
         return json_response(answer)
 
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await quota.run(caller.namespace, work)
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await throttle.run(caller.namespace, work)
 
 
 @router.get("/stages", operation_id="placement_stages")
@@ -231,8 +234,8 @@ async def capacity_of_a_shape(
     request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]
 ) -> Response:
     """Count how many more instances of a shape fit, in total and per node (most first), and say what limits them."""
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await quota.run(caller.namespace, lambda: _capacity(ctx, caller, query))
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await throttle.run(caller.namespace, lambda: _capacity(ctx, caller, query))
 
 
 def _data_disk(number: int, text: str) -> dict[str, Any]:

@@ -9,11 +9,12 @@ from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.read_only import has_dry_run
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, move_answer, start_answer
 from fleet.api.routing import make_router
-from fleet.ledger.records import tasks
+from fleet.ledger.records.task_state import tasks
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest
 from fleet.model.task import TaskKind
+from fleet.model.task_params import MakeRoomDetails
 from fleet.services.base.context import Context
 from fleet.services.tasks import make_room, relief, steps
 from fleet.services.tasks.rebalance import MOVES_MAX, preview
@@ -39,7 +40,8 @@ def room_answer(ctx: Context, namespace: str, request: InstanceRequest, *, quick
     if not (task := make_room.preview(ctx, namespace, request, quick=quick)).moves:
         return {}
     moves = [move_answer(move).model_dump(mode="json") for move in task.moves]
-    return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds, **task.details}}
+    minimal = MakeRoomDetails.of(task.details).minimal
+    return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds, "minimal": minimal}}
 
 
 @router.post("", operation_id="cluster_rebalance", status_code=202, responses=START_RESPONSES)

@@ -14,7 +14,7 @@ from fleet.api.schemas import json_response
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
-from fleet.services.operations.rescue import rescue_instance
+from fleet.services.operations.power.rescue import rescue_instance
 from fleet.services.scheduling.place import Refusal
 
 router = make_router("instances", "/instances")

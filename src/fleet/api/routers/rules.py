@@ -9,10 +9,10 @@ from starlette.responses import Response
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
+from fleet.api.throttles import CpuThrottle
 from fleet.model.json_schemas import DocumentedAs, RuleShape
 from fleet.model.request import Name
 from fleet.services.access import namespaces
@@ -70,5 +70,5 @@ async def check_rules(
         )
         return json_response(answer.model_dump())
 
-    quota: ExplainQuota = request.app.state.explain_quota
-    return await quota.run(caller.namespace, work)
+    throttle: CpuThrottle = request.app.state.explain_throttle
+    return await throttle.run(caller.namespace, work)

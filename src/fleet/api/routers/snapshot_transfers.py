@@ -15,8 +15,8 @@ from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
-from fleet.services.operations.held_operation import Lease
-from fleet.services.operations.snapshot_transfers import LeasedUpload, open_download
+from fleet.services.operations.engine.held_operation import Lease
+from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download
 
 router = make_router("nodes", "/nodes/{name}/operations/{uuid}/snapshot")
 _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports use them

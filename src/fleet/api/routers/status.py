@@ -7,12 +7,16 @@ from anyio.to_thread import run_sync
 from fastapi import Request
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep
+from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.read_only import reads_only
-from fleet.api.routers.attention import Expiries
+from fleet.api.routers.attention import ConditionAnswer, Expiries
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
+from fleet.services.base.context import Context
+from fleet.services.conditions import listing, of_servers
+from fleet.services.monitoring import attention
 from fleet.services.monitoring.status.check import Subject
+from fleet.services.monitoring.status.report import StatusReader
 
 router = make_router("nodes", "/status")
 _reports: Final = CapacityLimiter(1)  # a separate thread, because it waits for dead hosts and for this API's /readyz
@@ -32,6 +36,8 @@ class StatusCheckAnswer(ResponseModel):
 
 
 class StatusAnswer(ResponseModel):
+    conditions: list[ConditionAnswer] = Field(description="As in `GET /attention`; they do not change the answer")
+    unknown: list[attention.Unknown] = Field(description="The subjects of which there may be more conditions")
     can_lose_host: bool = Field(description="Whether all checks are `ok`")
     checks: list[StatusCheckAnswer]
     expiring: Expiries = Field(description="As in `GET /attention`; it does not change the answer")
@@ -39,6 +45,14 @@ class StatusAnswer(ResponseModel):
 
 @router.get("", operation_id="status_show")
 @reads_only
-async def show_status(request: Request, caller: AdminDep) -> StatusAnswer:
-    """Show whether the fleet would recover by itself from the loss of any one host, and what to do if not."""
-    return StatusAnswer.of(await run_sync(request.app.state.status_reader.read, limiter=_reports))
+async def show_status(request: Request, ctx: ContextDep, caller: AdminDep) -> StatusAnswer:
+    """Show the conditions, and whether the fleet would recover by itself from the loss of any one host."""
+    return await run_sync(_answer, ctx, request.app.state.status_reader, limiter=_reports)
+
+
+def _answer(ctx: Context, reader: StatusReader) -> StatusAnswer:
+    status = reader.read()
+    stalls = of_servers.stalls(status.database_states)
+    conditions = listing.current(ctx.database, status.troubles, is_admin=True, unstored=stalls)
+    troubles = attention.shortened(status.troubles)
+    return StatusAnswer.of(status, conditions=conditions, unknown=troubles.unknown, expiring=troubles.expiring)

@@ -12,7 +12,7 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.records import tasks
+from fleet.ledger.records.task_state import tasks
 from fleet.model.request import Name
 from fleet.model.task import DEADLINE_SECONDS_MAX, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.tasks import steps
@@ -73,7 +73,8 @@ START_RESPONSES: Final[dict[int | str, Any]] = {
 
 
 def move_answer(move: Move) -> MoveAnswer:
-    return MoveAnswer.of(move, why=move.disk_wait or move.why).model_copy(update=move.details)
+    answer = MoveAnswer.of(move, why=move.disk_wait or move.why).model_copy(update=move.details)
+    return answer.model_copy(update={"waits_for": move.waits_for}) if move.disk_wait else answer
 
 
 def task_answer(task: Task) -> TaskAnswer:

@@ -15,8 +15,8 @@ from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.instance_view import why_not_as_sent
 from fleet.api.shakenfist.instances import ANYWHERE, Reference, Within, find, instance_response, pages
 from fleet.api.shakenfist.waiting import wait_for
-from fleet.ledger.records import shakenfist_requests
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.requests import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.input_errors import invalid
@@ -25,9 +25,9 @@ from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations.delete import delete_instance, require_unprotected
-from fleet.services.operations.held_operation import GONE
-from fleet.services.operations.submit import AcceptedRequest
+from fleet.services.operations.deletion.delete import delete_instance, require_deletable
+from fleet.services.operations.engine.held_operation import GONE
+from fleet.services.operations.engine.submit import AcceptedRequest
 
 router = make_router("shakenfist", PREFIX)
 AT_ONCE_MAX: Final = 1000
@@ -42,7 +42,7 @@ class Everything(StrictModel):
 def _require_deletable(ctx: Context, views: Sequence[InstanceView]) -> None:
     sent = shakenfist_requests.of_instances(ctx.database, [view.uuid for view in views])
     for view in views:
-        require_unprotected(view)
+        require_deletable(ctx.database, view)
         if reason := why_not_as_sent(view, sent.get(view.uuid)):
             remedy = f"if you mean to delete it, run `fleet instance delete {view.uuid}`"
             raise Conflict(f"instance {view.name} {reason}, so /sf deletes nothing; {remedy}")

@@ -19,8 +19,8 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations.node_queries import LIMIT_MAX
-from fleet.services.operations.power import change_power
+from fleet.services.operations.node.node_queries import LIMIT_MAX
+from fleet.services.operations.power.power import change_power
 
 router = make_router("shakenfist", PREFIX + "/instances/{uuid}")
 CONSOLE_BYTES_MAX: Final = 2**20

@@ -23,8 +23,10 @@ from fleet.api.shakenfist import PREFIX, instance_view
 from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
 from fleet.api.shakenfist.instance_request import CreateBody
 from fleet.api.shakenfist.lists import PAGE, whole_list
-from fleet.ledger.records import copies, instances, shakenfist_requests
+from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.queue import copies
+from fleet.ledger.records.requests import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
 from fleet.model.guest_warnings import guest_warnings
@@ -34,8 +36,8 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.timeline import refused_create
-from fleet.services.operations.create import create_instance
-from fleet.services.operations.new_instance import image_of
+from fleet.services.operations.creation.create import create_instance
+from fleet.services.operations.creation.new_instance import image_of
 from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
 

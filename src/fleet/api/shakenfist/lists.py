@@ -6,8 +6,8 @@ from typing import Any, Final, TypeVar
 from starlette.requests import Request
 from starlette.responses import Response
 
-from fleet.api.quotas import ExplainQuota
 from fleet.api.schemas import NO_STORE, json_bytes
+from fleet.api.throttles import CpuThrottle
 from fleet.model.errors import Conflict
 from fleet.services.access.authentication import Caller
 
@@ -50,5 +50,5 @@ async def whole_list(
                 raise too_long(command)
         return Response(b"[%b]" % b",".join(parts), headers=NO_STORE, media_type="application/json")
 
-    quota: ExplainQuota = request.app.state.whole_list_quota
-    return await quota.run(caller.namespace, encode)
+    throttle: CpuThrottle = request.app.state.whole_list_throttle
+    return await throttle.run(caller.namespace, encode)

@@ -12,14 +12,14 @@ from fleet.api.schemas import json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.instance_request import tags_of
 from fleet.api.shakenfist.instance_view import metadata_of
-from fleet.ledger.records import shakenfist_requests
+from fleet.ledger.records.requests import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import invalid
 from fleet.model.stored_request import StoredRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations.update import update_instance
+from fleet.services.operations.changes.update import update_instance
 from fleet.services.scheduling.place import Refusal
 
 router = make_router("shakenfist", PREFIX + "/instances/{uuid}/metadata")

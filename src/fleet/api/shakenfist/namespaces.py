@@ -16,12 +16,12 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.lists import ITEMS_MAX, PAGE, in_pages, too_long, whole_list
-from fleet.ledger.records.namespaces import NamespaceView
+from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.names import SYSTEM
 from fleet.services.access import namespaces
-from fleet.services.access.namespaces import KeyRing
+from fleet.services.access.key_ring import KeyRing
 
 router = make_router("shakenfist", f"{PREFIX}/auth")
 

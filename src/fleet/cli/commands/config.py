@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 from typer import Option
 
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import Misused
+from fleet.cli.outcome import Misused, Unexpected
 from fleet.cli.output import console
 from fleet.cli.session import CliContext
 
@@ -35,10 +35,24 @@ def show(cli: CliContext, file: File = None) -> None:
 def check(cli: CliContext, file: File = None) -> None:
     """Report all errors in the configuration."""
     settings = settings_of(file, warn=True)
+    if settings.notify_file:
+        _check_notify_file(settings.notify_file)
     source = settings.path if settings.path.exists() else f"no {settings.path}: defaults and environment"
     cli.output.text(f"the configuration is good ({source})")
     if not cli.output.is_human:
         cli.output.record({"path": str(settings.path), "warnings": [str(warning) for warning in settings.warnings]})
+
+
+def _check_notify_file(path: str) -> None:
+    from fleet.config.notify_file import read_notify_file
+    from fleet.services.notifications import sending
+
+    try:
+        problems = sending.all_problems(read_notify_file(path))
+    except sending.ChildFailed as failure:
+        raise Unexpected(f"{path} could not be checked: {failure}") from None
+    if problems:
+        raise Misused("\n".join([f"{path} cannot be used:", *map(str, problems)]))
 
 
 def settings_of(path: Path | None, *required_keys: str, warn: bool = False) -> "Settings":

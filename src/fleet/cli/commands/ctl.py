@@ -32,6 +32,7 @@ from fleet.model.spelling import did_you_mean, suggestion
 from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:
+    from fleet.ledger.checks.duplicate_addresses import DuplicateAddress
     from fleet.ledger.db.database import Database
     from fleet.services.base.context import ControlContext
 
@@ -42,7 +43,7 @@ WAKE_SECONDS_MAX: Final = 5
 KEY: Final = Argument(help="A cluster-wide key")
 Key = Annotated[str, KEY]
 Value = Annotated[str, Argument(help="The new value")]
-LedgerFormat = Annotated[str, Argument(metavar="FORMAT", help="The earlier release's ledger format: r0022 for 0.3.0")]
+LedgerFormat = Annotated[str, Argument(metavar="FORMAT", help="The earlier release's ledger format: r0027 for 0.4.0")]
 
 
 @app.callback()
@@ -138,7 +139,7 @@ def record_certificates(cli: CliContext, config: Config = None) -> None:
     """Store when each host's certificates expire, from JSON on standard input. The playbooks run this."""
     from pydantic import TypeAdapter, ValidationError
 
-    from fleet.ledger.records import expiries
+    from fleet.ledger.records.access import expiries
     from fleet.model.errors import InvalidRequest
 
     try:
@@ -153,26 +154,38 @@ def record_certificates(cli: CliContext, config: Config = None) -> None:
 
 @app.command()
 def verify_ledger(cli: CliContext, config: Config = None) -> None:
-    """Compare every counter with the sum of its charges. Changes nothing. Exits 1 on a difference."""
+    """Compare every counter with the sum of its charges, and the addresses of all instances. Changes nothing.
+
+    Exits 1 on a difference or a duplicate address.
+    """
+    from fleet.ledger.checks import duplicate_addresses
     from fleet.ledger.checks.verify import verify
 
     with _database(config) as database:
         result = asdict(verify(database))
+        duplicates = duplicate_addresses.recomputed(database)
+    result["duplicate_addresses"] = [asdict(duplicate) for duplicate in duplicates]
     if cli.output.is_json:
         cli.output.json(result)
     else:
         cli.output.listing(result["differences"], ("row", "figure", "stored", "recomputed"), title="differences")
     for excess in result["over_limit"]:
         cli.output.text("over its limit: {node} {dimension} {used} of {limit}".format_map(excess))
-    if result["differences"]:
+    _warn_of_duplicates(duplicates)
+    if result["differences"] or duplicates:
         raise Exit(REFUSED)
+
+
+def _warn_of_duplicates(duplicates: Sequence["DuplicateAddress"]) -> None:
+    for duplicate in duplicates:
+        warn(f"{duplicate}; {duplicate.remedy}")
 
 
 def _list_obstacles(cli: CliContext, ledger_format: str, config: Config, *, forgets_history: bool) -> None:
     from fleet.ledger.checks.rollback import Blocker, blockers, forget_history
 
     if not re.fullmatch(r"r[0-9]{4}", ledger_format):
-        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0022, which is that of 0.3.0")
+        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0027, which is that of 0.4.0")
     with _database(config) as database:
         if forgets_history:
             deleted = forget_history(database, ledger_format)
@@ -268,7 +281,8 @@ def audit(
     config: Config = None,
 ) -> None:
     """List the last 100 administrative actions with their old and new values, newest first."""
-    from fleet.ledger.records import audit_names, events
+    from fleet.ledger.records import events
+    from fleet.ledger.records.history import audit_names
 
     kind, _, key = target.partition(":")
     if kind and kind not in OBJECT_TYPES:
@@ -351,7 +365,7 @@ def audit_domains(
 
     Exits 1 if it lists a fault.
     """
-    from fleet.services.recovery import domain_audit
+    from fleet.services.audit import domain_audit, domain_repairs
 
     repairs = [name for name in (adopt, delete, release, correct_size) if name is not None]
     if len(repairs) > 1:
@@ -366,16 +380,16 @@ def audit_domains(
                 one = found.false_size(correct_size, node)
             notes = []
             if correct_size is not None:
-                notes = domain_audit.correct_size(context, one, operator())
+                notes = domain_repairs.correct_size(context, one, operator())
                 done = {"result": "corrected"}
             elif adopt is not None:
-                notes = domain_audit.adopt_domain(context, one, operator())
+                notes = domain_repairs.adopt_domain(context, one, operator())
                 done = {"result": "adopted"}
             elif release is not None:
-                domain_audit.release_charge(context, one, operator())
+                domain_repairs.release_charge(context, one, operator())
                 done = {"result": "released"}
             else:
-                clean = domain_audit.delete_domain(context, found, one, operator())
+                clean = domain_repairs.delete_domain(context, found, one, operator())
                 done = {"result": "deleting", "disks": "kept" if clean.step else "deleted", "operation_id": clean.uuid}
             cli.output.record({"node": one.node.name, "uuid": one.uuid, "name": one.name, **done})
             for text in notes:
@@ -406,7 +420,7 @@ def backup(
     config: Config = None,
 ) -> None:
     """Write an archive with a dump of the ledger, its format and the admin key. Then remove the oldest ones."""
-    from fleet.services.recovery import backups
+    from fleet.services.audit import backups
 
     key_file = Path(settings_of(config).admin_key_file)
     now = datetime.now(UTC)
@@ -423,8 +437,8 @@ def load_backup(
     config: Config = None,
 ) -> None:
     """Replace the database with a backup, upgrade its schema, and end its open work as `after-restore` does."""
-    from fleet.services.recovery import backups
-    from fleet.services.recovery.restore import discard_open_work
+    from fleet.services.audit import backups
+    from fleet.services.audit.after_backup import discard_open_work
 
     if not stopped:
         raise Misused("this replaces the whole database", "stop all daemons, then add --daemons-stopped")
@@ -442,7 +456,7 @@ def after_restore(
     config: Config = None,
 ) -> None:
     """End the tasks and operations that a restored backup would repeat. Run it before any daemon starts."""
-    from fleet.services.recovery.restore import discard_open_work
+    from fleet.services.audit.after_backup import discard_open_work
 
     if not stopped:
         raise Misused("this ends all open work without undoing it", "stop all daemons, then add --daemons-stopped")
@@ -462,9 +476,10 @@ def rebuild_ledger(
 
     Safe to repeat. Exits 1 if it is incomplete.
     """
+    from fleet.ledger.checks import duplicate_addresses
+    from fleet.services.audit import domain_audit, ledger_rebuild
     from fleet.services.disk_snapshots import rebuild
     from fleet.services.disk_snapshots.store import DiskSnapshotStore
-    from fleet.services.recovery import domain_audit
 
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     store = DiskSnapshotStore(settings_of(config))
@@ -475,7 +490,8 @@ def rebuild_ledger(
             cli.output.listing(snapshots, ("uuid", "name", "namespace", "instance", "result", "note"))
             cli.output.text()
         found = domain_audit.audit(context)
-        rows = list(domain_audit.rebuild(context, found, operator(), dry_run=dry_run))
+        rows = list(ledger_rebuild.rebuild(context, found, operator(), dry_run=dry_run))
+        _warn_of_duplicates(duplicate_addresses.known(context.database))
     columns = ("node", "uuid", "name", "namespace", "state", "result", "note")
     if cli.output.is_json:
         cli.output.json({"items": rows, "unanswered": found.unanswered, "snapshots": snapshots})

@@ -4,6 +4,7 @@ import hashlib
 import math
 import re
 import sys
+from collections.abc import Mapping
 from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -88,7 +89,7 @@ def add(
             "the service has no copy, because its disk is full or the download is slow. Guests depend on the URL "
             f"until a node has sent one, or until you run: fleet image upload {name} FILE"
         )
-    cli.output.record(image)
+    _print(cli, image)
 
 
 @app.command()
@@ -109,7 +110,15 @@ def upload(
             problem = f"{path} has the SHA-256 {sha256}, but image {name} has {image['sha256']}"
             raise Misused(problem, "add another version as a new image")
         cli.api.images.upload(sha256, _with_progress(path, "sent", bars))
-    cli.output.record(cli.api.get(f"/images/{segment(name)}"))
+    _print(cli, cli.api.get(f"/images/{segment(name)}"))
+
+
+def _print(cli: CliContext, image: Mapping[str, Any]) -> None:
+    for warning in image.get("warnings", ()):  # compat(0.4.0): its API has none
+        warn(warning)
+    if cli.output.is_human:
+        image = {name: value for name, value in image.items() if name != "warnings"}
+    cli.output.record(image)
 
 
 def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: bool) -> None:
@@ -176,7 +185,7 @@ def list_images(cli: CliContext) -> None:
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
     """Show an image with its digests and its source."""
-    cli.output.record(cli.api.get(f"/images/{segment(name)}"))
+    _print(cli, cli.api.get(f"/images/{segment(name)}"))
 
 
 @app.command()

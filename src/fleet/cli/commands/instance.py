@@ -22,6 +22,7 @@ from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_keyless_login, print_login, warn_if_moved_to_simulated
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
+from fleet.cli.network_option import merged
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
@@ -221,11 +222,20 @@ def update(
     path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)
     if options.tags_without_value:
         options.require_no_lost_value(cli.api.get(path)["tags"])
+    if "fixed_addresses" in body:
+        body["fixed_addresses"] = _with_present_names(cli, path, body["fixed_addresses"])
     answer = cli.api.request("PATCH", path, body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
     print_instance(cli, answer)
     if dry_run:
         note("this is how it would be; a dry run changes nothing")
+
+
+def _with_present_names(cli: CliContext, path: str, given: dict[str, Any]) -> dict[str, Any]:
+    """The API replaces all that is named for a network."""
+    present = cli.api.get(path)["fixed_addresses"]
+    node_networks = cli.api.networks.node_networks() if present else {}
+    return {name: merged(present.get(node_networks.get(name, name), {}), fixed) for name, fixed in given.items()}
 
 
 @app.command()

@@ -8,20 +8,27 @@ from typer import Argument, Option
 
 from fleet.cli import completion
 from fleet.cli.flags import CommandGroup, one_of
-from fleet.cli.outcome import Misused
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import warn
 from fleet.cli.session import CliContext
+from fleet.cli.subnet_options import SETTINGS, VERSIONS, subnet_changes
+from fleet.client import NotFound
+from fleet.client.records import Network
 from fleet.client.routes import segment, without_none
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "node_network", "subnet", "range", "addresses_used", "addresses_free", "namespaces")
+SECOND_COLUMNS: Final = ("second_subnet", "second_range")
 INTERFACE_COLUMNS: Final = ("instance_uuid", "name", "namespace", "state", "addresses", "automatic", "filtered")
 UNFILTERED_SHOWN: Final = 20
-CLEARED: Final[Mapping[str, Any]] = {"subnet": None, "gateway": None, "dns": [], "range": None, "namespaces": []}
+LISTS: Final = ("dns", "exclude", "namespaces")
+CLEARABLE: Final = (*SETTINGS, *VERSIONS, *LISTS)
 EXAMPLES: Final = """Examples:
 
 \b
   fleet network create prod --on trunk-20 --subnet 192.0.2.0/24 --gateway 192.0.2.1 --range 192.0.2.50-192.0.2.250
+  fleet network create both --on lan --subnet 10.0.0.0/24 --range 10.0.0.50-10.0.0.250 --exclude 10.0.0.99 \\
+      --subnet 2001:db8::/64 --range 2001:db8::50-2001:db8::ffff
   fleet network create backup --on trunk-21 --namespace shop --namespace ci
 """
 Name = Annotated[str, Argument(help="The network's name", autocompletion=completion.networks)]
@@ -29,11 +36,17 @@ Name = Annotated[str, Argument(help="The network's name", autocompletion=complet
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkOptions:
-    subnet: Annotated[str | None, Option(metavar="CIDR", help="IPv4 or IPv6, such as 192.0.2.0/24")] = None
-    gateway: Annotated[str | None, Option(metavar="IP", help="The guests' default router")] = None
+    subnet: Annotated[
+        list[str] | None, Option(metavar="CIDR", help="Such as 192.0.2.0/24; once for IPv4 and once for IPv6")
+    ] = None
+    gateway: Annotated[list[str] | None, Option(metavar="IP", help="The guests' default router; one per subnet")] = None
     dns: Annotated[list[str] | None, Option(metavar="IP", help="A name server; repeatable")] = None
     address_range: Annotated[
-        str | None, Option("--range", metavar="FIRST-LAST", help="The addresses that fleet gives to guests")
+        list[str] | None,
+        Option("--range", metavar="FIRST-LAST", help="The addresses that fleet gives to guests; one per subnet"),
+    ] = None
+    exclude: Annotated[
+        list[str] | None, Option(metavar="IP|FIRST-LAST", help="Addresses that fleet keeps back; repeatable")
     ] = None
     namespace: Annotated[list[str] | None, Option(metavar="NAME", help="Only these can join it; repeatable")] = None
     filters: Annotated[
@@ -43,12 +56,13 @@ class NetworkOptions:
         ),
     ] = None
 
-    def settings(self) -> dict[str, Any]:
+    def per_subnet(self) -> dict[str, list[str]]:
+        return {"subnet": self.subnet or [], "gateway": self.gateway or [], "range": self.address_range or []}
+
+    def per_network(self) -> dict[str, Any]:
         return without_none(
-            subnet=self.subnet,
-            gateway=self.gateway,
             dns=self.dns or None,
-            range=self.address_range,
+            exclude=self.exclude or None,
             namespaces=self.namespace or None,
             filter=self.filters,
         )
@@ -62,23 +76,26 @@ def create(
     options: NetworkOptions,
 ) -> None:
     """Define who may join a network of the nodes, and which addresses guests get there (admin only)."""
-    _print(cli, cli.api.networks.create(name, node_network=on, **options.settings()).raw)
+    settings = options.per_network() | subnet_changes({}, options.per_subnet())
+    _print(cli, cli.api.networks.create(name, node_network=on, **settings).raw)
 
 
 @app.command("list")
 def list_networks(cli: CliContext) -> None:
     """List the cluster networks. A tenant sees those that it may join."""
-    cli.output.listing([_shown(cli, network.raw) for network in cli.api.networks.list()], COLUMNS, title="networks")
+    networks = [_shown(cli, network.raw) for network in cli.api.networks.list()]
+    columns = (*COLUMNS, *SECOND_COLUMNS) if any(network.get("second_subnet") for network in networks) else COLUMNS
+    cli.output.listing(networks, columns, title="networks")
 
 
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
     """Show a network, its free addresses, and the interfaces that its filter does not cover."""
-    network = cli.api.networks.get(name)
+    network = _find(cli, name)
     _print(cli, network.raw)
     if not (cli.output.is_human and network.range and network.filter):
         return
-    unfiltered = cli.api.get_all(_interfaces_path(name), limit=UNFILTERED_SHOWN + 1, filtered=False)
+    unfiltered = cli.api.get_all(_interfaces_path(network.name), limit=UNFILTERED_SHOWN + 1, filtered=False)
     if unfiltered:
         cli.output.text("\nThese interfaces are not filtered:")
         cli.output.listing(unfiltered[:UNFILTERED_SHOWN], INTERFACE_COLUMNS[:-1])
@@ -94,7 +111,7 @@ def interfaces(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List the instances on a network, with their addresses. A tenant sees its own."""
-    found = cli.api.get_all(_interfaces_path(name), limit=limit, filtered=filtered)
+    found = cli.api.get_all(_interfaces_path(_find(cli, name).name), limit=limit, filtered=filtered)
     cli.output.listing(found, INTERFACE_COLUMNS, title="interfaces")
 
 
@@ -105,21 +122,26 @@ def update(
     options: NetworkOptions,
     clear: Annotated[
         list[str] | None,
-        Option(metavar="SETTING", help=f"Remove one of {', '.join(CLEARED)}; repeatable"),
+        Option(metavar="SETTING", help=f"Remove one of {', '.join(CLEARABLE)}; repeatable"),
     ] = None,
 ) -> None:
     """Change a network for the guests that join it from now on (admin only).
 
-    --dns and --namespace replace their whole list. After --clear namespaces, every namespace can join.
+    --dns, --exclude and --namespace replace their whole list. After --clear namespaces, every namespace can join.
+    To add the other IP version, give --subnet for both. With two subnets, a value changes only that of its version.
     """
-    changes = options.settings()
-    for setting in dict.fromkeys(clear or ()):
-        one_of("--clear", setting, CLEARED)
-        if setting in changes:
-            raise Misused(f"--clear {setting} cannot be combined with a new value for it")
-        changes[setting] = CLEARED[setting]
-    if not changes:
+    changes = options.per_network()
+    per_subnet = options.per_subnet()
+    cleared = list(dict.fromkeys(clear or ()))
+    if not (changes or cleared or any(per_subnet.values())):
         raise Misused("nothing to change", "fleet network update --help")
+    for setting in cleared:
+        one_of("--clear", setting, CLEARABLE)
+        if setting in changes or per_subnet.get(setting):
+            raise Misused(f"--clear {setting} cannot be combined with a new value for it")
+        if setting in LISTS:
+            changes[setting] = []
+    changes = subnet_changes(cli.api.networks.get(name).raw, per_subnet, cleared) | changes
     _print(cli, cli.api.networks.update(name, **changes).raw)
 
 
@@ -136,6 +158,18 @@ def delete(cli: CliContext, name: Name) -> None:
         cli.output.record(network.raw)
 
 
+def _find(cli: CliContext, name: str) -> Network:
+    """Instances show the name of the node network, so that name works too."""
+    try:
+        return cli.api.networks.get(name)
+    except NotFound as refusal:
+        for network in cli.api.networks.list():
+            if network.node_network == name:
+                return network
+        hint = f"a network of the nodes has no record until the admin runs `fleet network create NAME --on {name}`"
+        raise CliRefusal(refusal.problem, message=f"no such network: {name}", hints=[hint]) from None
+
+
 def _interfaces_path(name: str) -> str:
     return f"/networks/{segment(name)}/interfaces"
 
@@ -150,6 +184,8 @@ def _shown(cli: CliContext, network: Mapping[str, Any]) -> Mapping[str, Any]:
     if not cli.output.is_human:
         return network
     fields = {name: value for name, value in network.items() if name != "warnings"}
+    if not network.get("second_subnet"):
+        fields = {name: value for name, value in fields.items() if not name.startswith("second_")}
     fields["namespaces"] = network["namespaces"] or "(all)"
     if not network["range"]:
         fields["filter"] = "no (it needs a range)"

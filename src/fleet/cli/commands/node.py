@@ -39,7 +39,7 @@ RESOURCE_FIELDS: Final = (
 )
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
-    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block"),
+    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block", "return_state"),
     *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {
@@ -48,6 +48,12 @@ GPU_TABLES: Final = {
 }
 BLOCK_COLUMNS: Final = ("name", "state", "addresses", "removed", "requested_at", "reason")
 BLOCK_STATES: Final = {"pending": "not yet blocked", "blocked": "blocked", "lifting": "being unblocked"}
+RETURN_STATES: Final = {
+    "switch_on": "to be switched on",
+    "awaited": "return awaited",
+    "probation": "in probation",
+    "last_resort": "last resort",
+}
 NAMES_SHOWN_MAX: Final = 4
 FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
@@ -147,6 +153,8 @@ def list_nodes(cli: CliContext) -> None:
             node["state"] += ", pool offline"
         if cli.output.is_human and node.get("block"):
             node["state"] += f", {BLOCK_STATES[node['block']['state']]}"
+        if cli.output.is_human and node.get("return_state"):
+            node["state"] += f", {RETURN_STATES[node['return_state']]}"
         if cli.output.is_human and node.get("pressed_for"):
             node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
         if cli.output.is_human and node.get("ranks_last_until"):
@@ -338,7 +346,7 @@ def remove(
         count = len(cli.api.get_all("/instances", node=name))
         warning = f"node {name} is {state}; its instances ({count}) will be lost, and fleet will not stop their guests"
         if count:
-            warning += f". A removed node cannot be evacuated, so first see: fleet node evacuate {name} --dry-run"
+            warning += f". To restart them elsewhere, first see: fleet node evacuate {name} --dry-run"
         if not sys.stdin.isatty():
             raise Misused(warning, f"make sure that it is off, then confirm: fleet node remove {name} --lost --yes")
         note(f"{warning}. Make sure that it is off, then type its name:")
@@ -450,7 +458,9 @@ def _chosen_snapshots(pairs: list[str]) -> dict[str, str]:
 def fence(
     cli: CliContext,
     name: Name,
-    check: Annotated[bool, Option("--check", help="Only read the power state; fail if a live node reads off")] = False,
+    check: Annotated[
+        bool, Option("--check", help="Only test the agent and the blocklist; a live node must read on")
+    ] = False,
     yes: Annotated[bool, Option("--yes", help="Do not ask, even if the node is alive and has instances")] = False,
 ) -> None:
     """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""

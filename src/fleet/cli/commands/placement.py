@@ -112,7 +112,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None
     strategy: Annotated[str | None, Option(help="How to rank the nodes that fit", autocompletion=strategies)] = None
     sleep_after: Annotated[int | None, duration_option("Sleep after this idle time, such as 30min")] = None
-    restart: Annotated[RestartPolicy | None, Option(help="Start it again after a crash or a panic; default: no")] = None
+    restart: Annotated[RestartPolicy | None, Option(help="After a crash or a panic; default: DEFAULT_RESTART")] = None
     shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; default: 60s, at most 1h")] = None
     wait_for_capacity: Annotated[int | None, duration_option("If no node has room, stay pending for this long")] = None
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None

@@ -2,15 +2,22 @@
 
 import time
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
-from typer import Exit
+from typer import Exit, Option
 
+from fleet.cli import condition_text
 from fleet.cli.outcome import REFUSED, CliRefusal
-from fleet.cli.output import Output
+from fleet.cli.output import Output, note, warn
 from fleet.cli.session import CliContext
 
 LABELS: Final = {"redis": "Redis", "api": "API"}
+CONDITION_COLUMNS: Final = (
+    *("id", "kind", "severity", "object_type", "object", "started_at"),
+    *("is_planned", "muted_until", "sentence", "next_step"),
+)
+SHOWN_OF_KIND_MAX: Final = 3
+EARLIER_API: Final = "the API that has answered is of an earlier release, and lists no conditions"
 INDENT: Final = " " * 17  # below the summary
 RETRY_SECONDS: Final = 15  # outlasts a failover of the database
 NEXT_STEPS: Final = (
@@ -19,16 +26,28 @@ NEXT_STEPS: Final = (
 )
 
 
-def status(cli: CliContext) -> None:
-    """Show whether the fleet could lose any one host now, and what to do if not. Exit 1 if not. Admin only."""
+def status(
+    cli: CliContext,
+    only_conditions: Annotated[
+        bool, Option("--conditions", help="List all conditions and no check, also with --csv and --simple")
+    ] = False,
+) -> None:
+    """Show what needs attention, and whether the fleet could lose any one host now. Admin only.
+
+    Exit 1 if it could not. The conditions do not change the exit code.
+    """
     answer = _ask(cli)
-    if cli.output.is_json:
-        cli.output.json(answer)
-    elif cli.output.is_human:
-        _print_checks(cli.output, answer)
-        _print_expiries(cli.output, answer["expiring"])
+    output = cli.output
+    if only_conditions:
+        _list_conditions(output, answer)
+    elif output.is_json:
+        output.json(answer)
+    elif output.is_human:
+        _print_report(output, answer)
     else:
-        cli.output.listing(list(map(_row, answer["checks"])), ("subject", "ok", "summary", "detail", "next_step"))
+        output.listing(list(map(_row, answer["checks"])), ("subject", "ok", "summary", "detail", "next_step"))
+        if answer.get("conditions"):
+            note(f"needs attention now: {len(answer['conditions'])}; --conditions lists that instead of the checks")
     if not answer["can_lose_host"]:
         raise Exit(REFUSED)
 
@@ -52,6 +71,31 @@ def _row(check: Mapping[str, Any]) -> dict[str, Any]:
     return {**check, **texts}
 
 
+def _list_conditions(output: Output, answer: Mapping[str, Any]) -> None:
+    if "conditions" not in answer:  # compat(0.4.0)
+        raise CliRefusal({"code": "conflict", "detail": EARLIER_API})
+    if output.is_human:
+        condition_text.print_conditions(output, answer["conditions"], answer["unknown"])
+        return
+    output.listing(answer["conditions"], CONDITION_COLUMNS)
+    if answer["unknown"]:
+        warn(condition_text.doubt(answer["unknown"]))
+
+
+def _print_report(output: Output, answer: Mapping[str, Any]) -> None:
+    if "conditions" not in answer:  # compat(0.4.0)
+        output.text(f"Needs attention now: unknown, because {EARLIER_API}.", style="bold")
+        output.text()
+        _print_checks(output, answer)
+        _print_expiries(output, answer["expiring"])
+        return
+    condition_text.print_conditions(output, answer["conditions"], answer["unknown"], of_kind_max=SHOWN_OF_KIND_MAX)
+    if not answer["conditions"] and not answer["can_lose_host"]:
+        output.text("The checks below ask something else: whether the fleet would recover if a host failed.", hang=0)
+    output.text()
+    _print_checks(output, answer)
+
+
 def _print_checks(output: Output, answer: Mapping[str, Any]) -> None:
     output.text(f"Could I lose a host now? {'Yes' if answer['can_lose_host'] else 'No'}.", style="bold")
     output.text()
@@ -59,8 +103,8 @@ def _print_checks(output: Output, answer: Mapping[str, Any]) -> None:
         label = LABELS.get(check["subject"], check["subject"])
         verdict = "yes" if check["ok"] else "NO"
         output.text(f"{label:<12}{verdict:<5}{check['summary']}", style="" if check["ok"] else "red")
-        for note in check["notes"]:
-            output.text(INDENT + note)
+        for remark in check["notes"]:
+            output.text(INDENT + remark)
         for problem in check["problems"]:
             output.text(INDENT + problem["detail"])
             output.text(f"{INDENT}next: {problem['next_step']}")

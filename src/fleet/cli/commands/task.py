@@ -14,8 +14,8 @@ from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.client import ClientError, WaitFailed
-from fleet.model.operation import disk_wait
 from fleet.model.timestamps import format_duration
+from fleet.model.waits import wait_cause
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")
@@ -131,6 +131,8 @@ def _summary(task: Mapping[str, Any]) -> str:
         subject += " to relieve pressure"
     if task.get("put_back"):
         subject += " to put guests back"
+    if task.get("broken_host"):
+        subject += f" after it lost {'a storage' if task['kind'] == 'evacuate' else 'a network'}"
     progress = task["progress"]
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"
@@ -143,7 +145,7 @@ def _summary(task: Mapping[str, Any]) -> str:
 
 def _move_line(move: Mapping[str, Any]) -> str:
     route = f"{move['from']} -> {move['to']}" if move["to"] else move["from"]
-    is_held_up = move["state"] not in {"moving", "done"} or disk_wait(move["why"])
+    is_held_up = move["state"] not in {"moving", "done"} or wait_cause(move.get("waits_for"), move["why"])
     why = f": {move.get('refusal') or move['why']}" if move["why"] and is_held_up else ""
     if percent := move.get("throttle_percent"):
         why = f": guest throttled by {percent} %; to pause it instead: fleet operation finish {move['operation_id']}"

@@ -20,6 +20,7 @@ from fleet.model.data_disks import DATA_DISKS_MAX, parse_disk_name
 from fleet.model.disks import ROOT
 from fleet.model.image import Firmware
 from fleet.model.units import MIB
+from fleet.storage.formats.image_file import boot_warnings
 
 WORK_DIR: Final = "/var/tmp"  # noqa: S108 - only the parent of a private folder; /tmp is often in memory
 _MAY_RUN: Final = "so its guest may not have shut down, and the copy may be inconsistent"
@@ -69,8 +70,9 @@ def import_files(
             facts[disk] = conversion.convert(source, converted[disk], bars.reach(f"{disk}: % converted", 100))
             if _modified_ns(source) != modified_ns:
                 warn(f"{source.path}: it changed while it was read, {_MAY_RUN}")
-            if disk == ROOT and not facts[disk].has_boot_sector:
-                warn(f"{source.path} has no boot sector, so a guest may not boot from it; is it a data disk?")
+            if disk == ROOT:
+                for warning in boot_warnings(facts[disk], str(source.path)):
+                    warn(warning)
         if facts[ROOT].uefi_only and not options.get("firmware"):
             options = {**options, "firmware": Firmware.UEFI.value}
         bar_of = cache(bars.reach)  # each appears when its step begins

@@ -315,7 +315,8 @@ class LibvirtConnection:
                 definition = read_definition(xml, domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
             if definition.is_rescue:  # its disks and its firmware say nothing about the guest
                 own = read_definition(domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
-                definition = replace(own, files=own.files | definition.files, is_rescue=True)
+                guest = replace(own.domain, rescue=definition.domain.rescue)
+                definition = replace(own, domain=guest, files=own.files | definition.files, is_rescue=True)
             self._pools_of[uuid] = frozenset(definition.domain.pools)
             with self._event:
                 if (self.events[uuid], self.events[""]) == seen:

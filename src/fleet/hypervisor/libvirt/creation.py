@@ -11,7 +11,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles, ImageCache
 from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.boot import firmware, saved_variables
-from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, write_disks, write_guest_files
+from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, renew_kept_seed, write_disks, write_guest_files
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
@@ -134,6 +134,7 @@ class GuestCreation:
             xml = ""
             try:
                 with self.storage.creating(spec.uuid, spec.pools):
+                    renew_kept_seed(home, spec)
                     files = write_guest_files(home, volumes, spec, image, progress)
                 if spec.starts:
                     require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])

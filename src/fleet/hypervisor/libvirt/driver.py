@@ -58,6 +58,7 @@ from fleet.hypervisor.libvirt.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_n
 from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
 from fleet.hypervisor.libvirt.network import filters
+from fleet.hypervisor.libvirt.network.bridges import same_bridge
 from fleet.hypervisor.libvirt.network.changes import NetworkChanges
 from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
@@ -204,6 +205,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
+            features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -221,6 +223,7 @@ class LibvirtHypervisor(Hypervisor):
                 user_networks=tuple(name for name, (kind, _) in networks.items() if kind == NetworkKind.USER),
                 closed_networks=self.closed_networks,
                 absent_default=tuple(one.name for one in self.networks[:1] if one.name not in networks),
+                same_bridge=same_bridge(connection, self.networks),
                 machines=host.machines,
                 cpu_models=host.cpu_models,
                 features=tuple(features),
@@ -410,6 +413,8 @@ class LibvirtHypervisor(Hypervisor):
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
         by_pool = {} if keep_disks else self._storage.online(uuid, pools)
+        for volumes in by_pool.values():
+            volumes.require_writable()  # first, so that a refused delete leaves the guest as it is
         former = None if keep_disks else self._link.on_domain(uuid, self._link.definition)
         self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
@@ -503,7 +508,7 @@ class LibvirtHypervisor(Hypervisor):
             if uuid not in self._seeds:
                 seed = self._read_seed(domain)
                 if seed is not None:
-                    self._seeds[uuid] = replace(seed, user_data="")
+                    self._seeds[uuid] = replace(seed, image=b"", user_data="")
             if seed := self._seeds.get(uuid):
                 info = replace(info, host_name=seed.host_name, seed_utc_offset_seconds=seed.utc_offset_seconds)
             networks = [attachment.among(self.networks) for attachment in known.attachments]

@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 from fleet.model.driver_errors import refused
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.storage.pool import QemuUser
+from fleet.sysfs.bridges import is_bridge, missing_uplink
 
 # Free page reporting needs these versions.
 LIBVIRT_MIN: Final = 6_009_000
@@ -112,7 +113,7 @@ def has_room_for_native_io() -> bool:
 
 def has_network(connection: Any, network: NodeNetwork) -> bool:
     if network.kind == NetworkKind.BRIDGE:
-        return Path("/sys/class/net", network.source, "bridge").is_dir()
+        return is_bridge(network.source) and missing_uplink(network.source) is None
     if network.kind == NetworkKind.LIBVIRT:
         return any(one.name() == network.source and one.isActive() for one in connection.listAllNetworks(0))
     return True

@@ -35,6 +35,7 @@ from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.image import Firmware
 from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.model.rescue import Rescue
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import RESCUE_SEED
@@ -102,9 +103,10 @@ class GuestRescue:
 
     def _boot(self, spec: DomainSpec, host: Host, progress: Progress, cancelled: Cancelled) -> None:
         uuid = spec.uuid
+        rescue = Rescue(image=spec.boot.name if spec.boot else "", disk_gb=spec.disk_gb)
 
         def rewrite(stored_xml: str) -> str:
-            return self.access.keep_owners(rescue_xml(stored_xml, host, volume, files), uuid, spec.pools, host)
+            return self.access.keep_owners(rescue_xml(stored_xml, host, volume, files, rescue), uuid, spec.pools, host)
 
         def power_on(connection: Any) -> None:
             domain = self.link.find(connection, uuid)
@@ -126,7 +128,7 @@ class GuestRescue:
     def _write_files(self, spec: DomainSpec, host: Host, image: CachedFiles) -> GuestFiles:
         """The guest's own seed and UEFI variables stay untouched."""
         home = replace(self.storage.home(spec.uuid), seed_name=RESCUE_SEED)
-        files = write_guest_files(home, {}, replace(spec, user_data=_USER_DATA), image)
+        files = write_guest_files(home, {}, replace(spec, user_data=_USER_DATA, new_machine_id=False), image)
         if spec.firmware is not Firmware.UEFI and host.arch != AARCH64:
             return files
         uefi = firmware.require_firmware(host, self.firmware_descriptors)

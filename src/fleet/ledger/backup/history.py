@@ -2,7 +2,7 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.records import summaries
+from fleet.ledger.records.control_plane import summaries
 
 # The API creates this namespace at its first start, and nobody can delete it.
 BEGINNING = Sql("SELECT created_at, ({now} - created_at) / 1e6 AS age_seconds FROM namespaces WHERE name = 'system'")

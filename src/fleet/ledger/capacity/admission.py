@@ -48,13 +48,14 @@ from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
-from fleet.ledger.networks import allocation
+from fleet.ledger.networks import addresses, allocation, reliance
 from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
     Growth,
     GuardRefused,
+    LastResortCharge,
     Outdated,
     Plan,
     RedirectCharge,
@@ -63,7 +64,9 @@ from fleet.ledger.plan import (
     Rollback,
 )
 from fleet.ledger.quotas import quota_counters, quota_guard
-from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, watches
+from fleet.ledger.records import events, instances
+from fleet.ledger.records.instance_queries import instance_names, watches
+from fleet.ledger.records.requests import idempotency
 from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.hardware import options_of
 from fleet.model.lifecycle import Origin
@@ -74,7 +77,7 @@ from fleet.model.supply import Need
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
 UNGUARDED = "instance placed without capacity guard"
-BATCH_GROUP_NODES_MAX = 128  # a batch locks and reads no larger group, because all its creates would wait for that
+BATCH_TOPOLOGY_NODES_MAX = 128  # a batch locks no larger topology, because all its creates would wait for that
 
 _CHARGE_NODE = """
     UPDATE scheduler_node_capacity SET
@@ -112,6 +115,11 @@ HOLD_UNSIZED = Sql(f"""
     SELECT n.id FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
     WHERE n.id = :node_id AND c.node_id IS NULL AND n.state = 'created' AND n.scheduling = 'enabled'
         AND NOT {returning.AWAITS_COMPARISON} {{share}}
+""")
+# An operator's cordon ends that state, under the lock that the guard has taken.
+IS_LAST_RESORT = Sql("""
+    SELECT 1 FROM nodes
+    WHERE id = :node_id AND (scheduling = 'enabled' OR (auto_cordoned AND return_state = 'last_resort'))
 """)
 # Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
 # A row without a uuid is a quota; `quota_limits.put` handles one that begins.
@@ -177,6 +185,8 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     if source < growth.node_id:
         _credit_source(conn, growth.instance_uuid, source, refunds)
     node = _charge_one_node(conn, plan)
+    if isinstance(growth, LastResortCharge) and not IS_LAST_RESORT.first(conn, node_id=growth.node_id):
+        raise GuardRefused(Stage.NODE)
     if source > growth.node_id:
         _credit_source(conn, growth.instance_uuid, source, refunds)
     breaks = _check_rules(conn, node) if node.has_rules_to_check else ()
@@ -212,6 +222,8 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     (admission,) = _with_addresses(Batch(conn), [admission])
     if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
         addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
+    if plan.joins is not None and plan.joins.request.fixed_addresses:
+        reliance.hold(conn, growth.instance_uuid, plan.joins.request.stored())
 
     # Steps 5 to 7
     payment = (
@@ -233,7 +245,9 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan], *, is_group: bool) -> d
         changes = {
             node: locked_rules.change_of(conn, node.plan, may_be_watched=node.may_be_watched) for node in charged
         }
-    rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=None if is_group else BATCH_GROUP_NODES_MAX)
+    rule_scope = RuleScope(
+        conn, list(changes.values()), topology_nodes_max=None if is_group else BATCH_TOPOLOGY_NODES_MAX
+    )
 
     # Step 2
     with_disk = _charge_storages(conn, quota_guard.within_quota(conn, charged))
@@ -424,6 +438,7 @@ def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admissio
     quotas_position = len(batch)
     if limited:
         quota_counters.LOCK.into(batch, names=limited)
+        quota_counters.FAILED_CREATES.into(batch, names=limited)
     claim_guards = {}  # the position in the batch, by claim
     claims = [uuid for uuid in by_payer if uuid is not None]
     if claims and len(admitted) > 1:
@@ -437,7 +452,8 @@ def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admissio
     results = batch.send()
     plan_rows.check(required, results)
     if limited:
-        quota_guard.charge_creates(batch.connection, quota_counters.locked_by(results[quotas_position]), admitted)
+        quotas = quota_counters.with_failed_creates(results[quotas_position], results[quotas_position + 1])
+        quota_guard.charge_creates(batch.connection, quotas, admitted)
     if None in by_payer and results[-1].matched != 1:
         raise GuardRefused(Stage.CLUSTER)
     charged_claims = {uuid for uuid, position in claim_guards.items() if results[position].matched == 1}

@@ -7,7 +7,7 @@ from fleet.ledger.capacity.charges import charge_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
 from fleet.ledger.nodes.neighbours import TAGS_AND_STATE
-from fleet.ledger.records import watches
+from fleet.ledger.records.instance_queries import watches
 from fleet.model.admission import Charge
 from fleet.model.neighbour_rules import NeighbourRules
 

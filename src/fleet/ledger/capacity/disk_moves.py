@@ -56,7 +56,7 @@ def exact_charge(db: Source, instance: InstanceView, disks: Sequence[Disk]) -> R
         pool = storage_pools.pool_of(holding.name)
         if pool is not None:
             charged.append(Disk(pool, holding.amount, pool))
-    spare_gb = sum(disk.size_gb for disk in disks[len(instance.disks) :])  # a rescue adds none, so a quota counts it
+    spare_gb = sum(disk.size_gb for disk in disks[len(instance.disks) :])
     if gb_by_pool(charged) == gb_by_pool(disks) and spare_gb == held.spare_disk_gb:
         return None
     return replace(disk_charges.charge_for(held, charged, disks), spare_disk_gb=spare_gb)

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.nodes import node_rows, supplies
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model import capacity
 from fleet.model.hardware import locked_mb_of
 from fleet.model.supply import Holding

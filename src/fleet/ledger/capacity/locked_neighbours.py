@@ -10,8 +10,9 @@ from fleet.ledger.capacity import locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
-from fleet.ledger.records import cluster_config, watches
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import watches
 from fleet.model.admission import Charge
 from fleet.model.neighbour_rules import Break
 
@@ -47,7 +48,7 @@ def left_behind(conn: Connection, stays: Charge, began_us: int) -> list[Event]:
 
 
 def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]:
-    """Call this before the change is written. With `lock`, it rolls back with `Busy` if a node of a group is locked."""
+    """Call this before the change is written. With `lock`, a locked node of a topology rolls it back with `Busy`."""
     change = replace(change, spares_watchers=lock)
     return locked_rules.around(conn, change).breaks(change)
 

@@ -4,7 +4,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity.rule_scope import Change, RuleScope
 from fleet.ledger.plan import AddCharge, Arrival, Plan, Rollback
-from fleet.ledger.records import watches
+from fleet.ledger.records.instance_queries import watches
 from fleet.model.admission import Busy, RuleBroken
 from fleet.model.neighbour_rules import Break
 from fleet.placement.rules import Constraints
@@ -47,7 +47,7 @@ def judge(rule_scope: RuleScope, change: Change, arrival: Arrival | None) -> Ref
 
 
 def around(conn: Connection, change: Change) -> RuleScope:
-    """Return the scope of one change. Roll back with `Busy` if a node of a group is locked, joins or leaves."""
+    """Return the scope of one change. Roll back with `Busy` if a node of a topology is locked, joins or leaves."""
     rule_scope = RuleScope(conn, [change])
     if rule_scope.unsettled:
         raise Rollback(Busy(change.node_id))
@@ -55,6 +55,6 @@ def around(conn: Connection, change: Change) -> RuleScope:
 
 
 def violations(conn: Connection, rules: Constraints, *, uuid: str, namespace: str, node_id: int) -> list[str]:
-    """Lock the groups of a locked node, and return the instance's constraints that do not hold on that node."""
+    """Lock the topologies of a locked node, and return the instance's constraints that do not hold on that node."""
     change = Change(uuid=uuid, namespace=namespace, node_id=node_id, constraints=rules)
     return around(conn, change).violations(change)

@@ -21,7 +21,7 @@ from fleet.ledger.capacity.release import LOCK_CLUSTER
 from fleet.ledger.claims import claim_charges, resource_limits
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.plan import GuardRefused, Rollback
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.admission import Refused, Stage
 from fleet.model.capacity import lost_overcommit_mb
 from fleet.model.payer import other_claims_figure, overcommit_figure

@@ -69,7 +69,9 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     locked_memory.restore_limit(conn, leaves.node_id, leaves.holdings, refunds.totals)
     holdings.release(conn, [leaves], [stays])
     DELETE.into(batch, id=leaves.charge_id)
-    refunds.remove_from_node(batch, leaves, nodes[leaves.node_id])
+    storages = [node["storage"] if node else "" for node in nodes.values()]
+    shares_disk = all(storages) and len(set(storages)) == 1
+    refunds.remove_from_node(batch, leaves, nodes[leaves.node_id], frees_disk=not shares_disk)
     if stays is incoming:
         ARRIVE.into(batch, id=incoming.charge_id, payer=primary.payer)
         growth = _growth(conn, primary, incoming)

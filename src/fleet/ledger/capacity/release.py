@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, holdings, locked_memory, pending, storages
+from fleet.ledger.capacity import charges, departures, holdings, locked_memory, pending, storages
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
@@ -29,7 +29,7 @@ CREDIT_NODE = Sql(f"""
     UPDATE scheduler_node_capacity SET {each("used_# = {greatest}(0, used_# - :#)", DIMENSIONS)},
         {each("pending_# = {greatest}(0, pending_# - :pending_#)", pending.DIMENSIONS)},
         sleepy_memory_mb = {{greatest}}(0, sleepy_memory_mb - :sleepy * :memory_mb),
-        generation = generation + 1, updated_at = {{now}}
+        {departures.ADD}, generation = generation + 1, updated_at = {{now}}
     WHERE node_id = :node_id
 """)
 LOCK_CLUSTER = Sql("SELECT * FROM cluster_capacity WHERE id = 1 {for_update}")
@@ -63,15 +63,26 @@ class Credits:
         self.totals = TotalsChange()
         self.clamped: list[Record] = []
 
-    def remove_from_node(self, target: Connection | Batch, charge: Charge, node: Record | None) -> None:
+    def remove_from_node(
+        self, target: Connection | Batch, charge: Charge, node: Record | None, *, frees_disk: bool = True
+    ) -> None:
         """Return the amounts of a whole charge. `node` is the locked capacity row, if the node has one."""
         if node is not None:
-            self.to_node(target, node, charge.amounts, pending.amounts(charge, node["sample_at"]), sleepy=charge.sleepy)
+            was_pending = pending.amounts(charge, node["sample_at"])
+            self.to_node(target, node, charge.amounts, was_pending, sleepy=charge.sleepy, frees_disk=frees_disk)
 
     def to_node(
-        self, target: Connection | Batch, node: Record, amounts: Amounts, was_pending: Amounts, *, sleepy: bool
+        self,
+        target: Connection | Batch,
+        node: Record,
+        amounts: Amounts,
+        was_pending: Amounts,
+        *,
+        sleepy: bool,
+        frees_disk: bool = True,
     ) -> None:
         values = {**amounts.as_dict(), **columns_of(pending=was_pending)}
+        values |= departures.values_for_add(amounts, was_pending, frees_disk=frees_disk)
         CREDIT_NODE.into(target, values, node_id=node["node_id"], sleepy=sleepy)
         self.totals.add_use(node, -self._clamp(f"node {node['node_id']}", node, "used_", amounts))
 

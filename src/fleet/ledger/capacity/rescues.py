@@ -13,9 +13,13 @@ from fleet.model.rescue import Rescue
 
 
 def beginning(db: Source, instance: InstanceView, rescue: Rescue) -> Plan:
-    """The new revision outdates a fork or a move that is being placed."""
+    """The new revision outdates a fork or a move that is being placed.
+
+    No quota counts the temporary disk, because a full tenant must be able to repair a guest.
+    """
     change = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, rescue=asdict(rescue), revises=True)
-    return Plan(charge=disk_moves.exact_charge(db, instance, rescue.charged(instance.disks)), changes=(change,))
+    charge = disk_moves.exact_charge(db, instance, rescue.charged(instance.disks))
+    return Plan(charge=charge and replace(charge, spare_disk_gb=rescue.disk_gb), changes=(change,))
 
 
 def marked_over(change: InstanceChange, instance: InstanceView) -> InstanceChange:

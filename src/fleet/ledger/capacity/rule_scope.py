@@ -7,7 +7,7 @@ Each step reads for all changes at once, so a batch of creates takes no more rou
 | step | reads                                                          | only if                                     |
 |------|----------------------------------------------------------------|---------------------------------------------|
 | 1    | how far the watchers of the tags look                          | the tags may have watchers                  |
-| 2    | the groups of the nodes, and locks them                        | a constraint or a watcher has a `within`    |
+| 2    | the topologies of the nodes, and locks them                    | a constraint or a watcher has a `within`    |
 | 3    | whether one of the watchers is near                            | the tags have watchers                      |
 | 4    | the instances with the tags that the own constraints look for  | there are such constraints                  |
 | 5    | all instances of the namespace that are near                   | a watcher is near                           |
@@ -22,12 +22,12 @@ from itertools import compress
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import node_groups
-from fleet.ledger.capacity.node_groups import Group, GroupOf
+from fleet.ledger.capacity import topologies
+from fleet.ledger.capacity.topologies import Topology, TopologyOf
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.neighbours import TERMINATING
-from fleet.ledger.records import watches
-from fleet.ledger.records.watches import PlacedInstance
+from fleet.ledger.records.instance_queries import watches
+from fleet.ledger.records.instance_queries.watches import PlacedInstance
 from fleet.model.neighbour_rules import Break, Tag
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.instances import InstanceRecord
@@ -58,7 +58,7 @@ class Change:
     before: PlacedInstance | None = None  # from `watches.get`; None if it is on no node yet
     with_rules: bool = True  # false under `AFFINITY_MATCHING=preferred`, where only `require_*` tags can be broken
     may_be_watched: bool = True  # false if no committed instance has a constraint that refers to its tags
-    spares_watchers: bool = False  # so their groups are locked: two arrivals can break an `any_of` together
+    spares_watchers: bool = False  # so their topologies are locked: two arrivals can break an `any_of` together
 
     @cached_property
     def tag_sets(self) -> list[Mapping[str, str]]:
@@ -75,18 +75,18 @@ class Change:
 class RuleScope:
     """Build it before the changes are written. Judge them in order, and `add` each one that goes ahead."""
 
-    def __init__(self, conn: Connection, changes: Sequence[Change], *, group_nodes_max: int | None = None) -> None:
-        """A change that concerns a group of more than `group_nodes_max` nodes is `unsettled`."""
+    def __init__(self, conn: Connection, changes: Sequence[Change], *, topology_nodes_max: int | None = None) -> None:
+        """A change that concerns a topology of more than `topology_nodes_max` nodes is `unsettled`."""
         self._conn = conn
-        self._group_nodes_max = group_nodes_max
-        self._groups: dict[GroupOf, Group] = {}
+        self._topology_nodes_max = topology_nodes_max
+        self._topologies: dict[TopologyOf, Topology] = {}
         self._records: dict[str, InstanceRecord] = {}
         self._names: dict[str, str] = {}
         self._with_rules = any(change.with_rules for change in changes if change.tag_sets)
         self._watching: dict[str, watches.Watching] = {}  # by namespace
         self._watchers_withins = self._read_withins(changes)
-        self.unsettled = self._lock_groups(changes)
-        """These cannot be judged: a group is too large, or a node of it is locked, joins or leaves."""
+        self.unsettled = self._lock_topologies(changes)
+        """These cannot be judged: a topology is too large, or a node of it is locked, joins or leaves."""
         settled = [change for change in changes if change not in self.unsettled]
         labelled = {change.node_id for change in settled if change.constraints.label_keys}
         for own in _by_namespace(settled):
@@ -122,34 +122,34 @@ class RuleScope:
                     found[change] = withins
         return found
 
-    def _lock_groups(self, changes: Sequence[Change]) -> set[Change]:
-        """Read and lock the groups, and return the changes that are unsettled."""
-        concerned = {change: self._own_groups(change) | self._watched_groups(change) for change in changes}
-        groups = node_groups.read(self._conn, set[GroupOf]().union(*concerned.values()))
-        too_large = {key for key, group in groups.items() if self._is_too_large(group.node_ids)}
+    def _lock_topologies(self, changes: Sequence[Change]) -> set[Change]:
+        """Read and lock the topologies, and return the changes that are unsettled."""
+        concerned = {change: self._own_topologies(change) | self._watched_topologies(change) for change in changes}
+        found = topologies.read(self._conn, set[TopologyOf]().union(*concerned.values()))
+        too_large = {key for key, topology in found.items() if self._is_too_large(topology.node_ids)}
         unsettled = {change for change in changes if concerned[change] & too_large}
-        to_lock: dict[Change, set[GroupOf]] = {}
+        to_lock: dict[Change, set[TopologyOf]] = {}
         for change in set(changes) - unsettled:
-            self._groups |= {key: groups[key] for key in concerned[change] & groups.keys()}
-            to_lock[change] = self._own_groups(change)
+            self._topologies |= {key: found[key] for key in concerned[change] & found.keys()}
+            to_lock[change] = self._own_topologies(change)
             if change.spares_watchers:
-                to_lock[change] |= {key for key in self._watched_groups(change) if key.node_id == change.node_id}
-        keys = set[GroupOf]().union(*to_lock.values()) & groups.keys()
-        busy = node_groups.lock(self._conn, {key: groups[key] for key in keys})
+                to_lock[change] |= {key for key in self._watched_topologies(change) if key.node_id == change.node_id}
+        keys = set[TopologyOf]().union(*to_lock.values()) & found.keys()
+        busy = topologies.lock(self._conn, {key: found[key] for key in keys})
         return unsettled | {change for change, own in to_lock.items() if own & busy}
 
     def _is_too_large(self, node_ids: Collection[int]) -> bool:
-        return self._group_nodes_max is not None and len(node_ids) > self._group_nodes_max
+        return self._topology_nodes_max is not None and len(node_ids) > self._topology_nodes_max
 
-    def _own_groups(self, change: Change) -> set[GroupOf]:
-        return {GroupOf(change.node_id, label) for label in change.constraints.group_keys}
+    def _own_topologies(self, change: Change) -> set[TopologyOf]:
+        return {TopologyOf(change.node_id, label) for label in change.constraints.topology_keys}
 
-    def _watched_groups(self, change: Change) -> set[GroupOf]:
+    def _watched_topologies(self, change: Change) -> set[TopologyOf]:
         labels = filter(None, self._watchers_withins.get(change, ()))
-        return {GroupOf(node_id, label) for label in labels for node_id in change.node_ids}
+        return {TopologyOf(node_id, label) for label in labels for node_id in change.node_ids}
 
-    def _nodes_in(self, keys: Iterable[GroupOf]) -> set[int]:
-        return node_groups.nodes_of([self._groups[key] for key in keys if key in self._groups])
+    def _nodes_in(self, keys: Iterable[TopologyOf]) -> set[int]:
+        return topologies.nodes_of([self._topologies[key] for key in keys if key in self._topologies])
 
     def _read_tagged(self, changes: Sequence[Change]) -> None:
         """Read what the own constraints look for, in one namespace."""
@@ -158,7 +158,7 @@ class RuleScope:
         for change in changes:
             for search in change.constraints.neighbour_rules.searches:
                 wanted |= search.tags
-                node_ids |= {change.node_id, *self._nodes_in(self._own_groups(change))}
+                node_ids |= {change.node_id, *self._nodes_in(self._own_topologies(change))}
         if wanted:
             found = _tagged(self._conn, changes[0].namespace, wanted, node_ids)
             self._records |= {record.uuid: record for record in found}
@@ -170,14 +170,14 @@ class RuleScope:
         watched = [change for change in changes if change in self._watchers_withins]
         if not watched:
             return set()
-        areas = {change: change.node_ids | self._nodes_in(self._watched_groups(change)) for change in watched}
+        areas = {change: change.node_ids | self._nodes_in(self._watched_topologies(change)) for change in watched}
         are_near = self._watching[namespace].are_near([(change.tag_sets, area) for change, area in areas.items()])
         near = list(compress(watched, are_near))
         if not near:
             return set()
         node_ids = set[int]().union(*(areas[change] for change in near))
         instances = watches.on_nodes(conn, namespace, node_ids)
-        # The rest of a watcher's `any_of` may look at other groups.
+        # The rest of a watcher's `any_of` may look at other topologies.
         further = _areas(conn, instances, [tags for change in near for tags in change.tag_sets]) - node_ids
         if self._is_too_large(further):
             self.unsettled.update(near)
@@ -190,11 +190,11 @@ class RuleScope:
         return node_ids | further
 
     def _read_nodes(self, changes: Sequence[Change], labelled: Collection[int]) -> NodeIndex:
-        """The nodes in `labelled` get all their labels, the others only those of the groups that they are in."""
+        """The nodes in `labelled` get all their labels, the others only those of the topologies that they are in."""
         labels = defaultdict[int, dict[str, str]](dict, {change.node_id: {} for change in changes})
-        for key, group in self._groups.items():
-            for node_id in group.node_ids:
-                labels[node_id][key.label] = group.value
+        for key, topology in self._topologies.items():
+            for node_id in topology.node_ids:
+                labels[node_id][key.label] = topology.value
         labels |= {node_id: labels[node_id] for node_id in labelled}  # also those that have none
         for row in LABELS.run(self._conn, nodes=labelled) if labelled else ():
             labels[row.node_id][row.label] = row.value
@@ -234,14 +234,14 @@ def _tagged(conn: Connection, namespace: str, wanted: set[Tag], node_ids: set[in
 
 def _areas(conn: Connection, instances: Iterable[PlacedInstance], tag_sets: Collection[Mapping[str, str]]) -> set[int]:
     """Return the nodes that the watchers among `instances` look at, if a clause has searches of different reach."""
-    wanted: set[GroupOf] = set()
+    wanted: set[TopologyOf] = set()
     for instance in instances:
         for clause in instance.rules.clauses if instance.rules else ():
             withins = {search.within for search in clause.searches}
             if len(withins) > 1 and any(map(clause.refers_to, tag_sets)):
                 for node_id in filter(None, (instance.node_id, instance.incoming_id)):
-                    wanted |= {GroupOf(node_id, label) for label in filter(None, withins)}
-    return {key.node_id for key in wanted} | node_groups.nodes_of(node_groups.read(conn, wanted).values())
+                    wanted |= {TopologyOf(node_id, label) for label in filter(None, withins)}
+    return {key.node_id for key in wanted} | topologies.nodes_of(topologies.read(conn, wanted).values())
 
 
 def _record_after(change: Change) -> InstanceRecord:

@@ -1,6 +1,7 @@
 """Adds the addresses that no create has reserved: those of adopted and rebuilt guests, and of guests of 0.1.0.
 
-Such a guest has its address already, so a duplicate can only be reported. The progress is in `addresses_listed`:
+Such a guest has its address already, so a duplicate can only be reported, and kept from any third instance.
+What the guest relies on is added too (`networks/reliance.py`). The progress is in `addresses_listed`:
 
 | value       | meaning                                                                                      |
 |-------------|----------------------------------------------------------------------------------------------|
@@ -18,9 +19,9 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.networks import members, records
-from fleet.ledger.records import addresses, events
-from fleet.ledger.records.addresses import EVERY_NETWORK, Address, Holder
+from fleet.ledger.networks import addresses, members, records, reliance
+from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Holder, Role
+from fleet.ledger.records import events
 from fleet.model.interfaces import guest_macs
 from fleet.model.stored_request import StoredRequest
 
@@ -91,13 +92,17 @@ def _hold_reported(db: Database, instances: Sequence[Unlisted]) -> None:
 def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
     duplicates = []
     marks = {}
+    ranges = reliance.Ranges(records.load(conn))
     for instance in instances:
         macs = guest_macs(instance.uuid, instance.request, instance.facts, adopted=instance.adopted)
         wanted = addresses.named_in(instance.request) | {Address(EVERY_NETWORK, mac) for mac in macs}
         marks[instance.uuid] = "yes"
+        reliance.hold(conn, instance.uuid, instance.request, ranges)
         for address in sorted(wanted):
-            holder = addresses.take(conn, instance.uuid, address)
+            holder = addresses.hold(conn, instance.uuid, address)
             if holder is None:
+                if instance.listed == "duplicate":
+                    addresses.unshare(conn, instance.uuid, address, Role.DUPLICATE)
                 continue
             marks[instance.uuid] = "duplicate"
             duplicates.append(Duplicate(address, holder, instance))

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
-from fleet.ledger.records import watches
+from fleet.ledger.records.instance_queries import watches
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.rules import Constraints
 

@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import work_in_chunks
 from fleet.ledger.db.statements import Batch, Sql, decimal_of
-from fleet.ledger.records import leases
+from fleet.ledger.records.control_plane import leases
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 
@@ -46,4 +46,4 @@ def refresh(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> i
         batch.send()
 
     changed = [node_id for node_id, delta in deltas.items() if delta]
-    return work_in_chunks(changed, CHUNK, lambda node_ids: leases.fenced(db, lease, write, node_ids))
+    return work_in_chunks(changed, CHUNK, lambda node_ids: leases.under_lease(db, lease, write, node_ids))

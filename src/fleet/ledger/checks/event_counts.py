@@ -13,8 +13,8 @@ from fleet.ledger.capacity.payer import OVER_CLAIM
 from fleet.ledger.checks.observed_domains import DESPITE_GUARD
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
 
 SETTLED_SECONDS = 30  # ids are assigned before the commit, so newer events are counted again each time
 IDS_PER_STEP = 100_000
@@ -57,7 +57,7 @@ def advance_stored(db: Database, lease: leases.LeaderLease) -> bool:
         before = _stored(conn)
         tally, is_behind = _advance(conn, before, IDS_PER_STEP)
     if tally != before:
-        leases.fenced(db, lease, summaries.store, Subject.EVENT_COUNTS, tally._asdict())
+        leases.under_lease(db, lease, summaries.store, Subject.EVENT_COUNTS, tally._asdict())
     return is_behind
 
 

@@ -23,6 +23,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json
 from fleet.model.domain import ComparedNode
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
+from fleet.model.operation_params import CleanParams
 from fleet.model.resources import DimensionFigure
 from fleet.model.stock import Stock
 from fleet.model.supply import sums_of
@@ -41,6 +42,7 @@ NODES = Sql(f"""
 """)
 REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
 # A clean-up on another node may wait for days, and changes nothing here, unless it puts disks back.
+# A lost instance is left to its evacuation, unless a survey has found its guest on this node (`nodes/surveys.py`).
 _ENTRIES = f"""
     SELECT i.uuid, i.name, i.state, i.updated_at, i.node_id AS recorded_node,
         CASE WHEN i.state IN ('running', 'stopped') AND i.origin <> 'adopted' AND COALESCE(LENGTH(i.next_size), 0) <= 2
@@ -48,11 +50,14 @@ _ENTRIES = f"""
         JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks, i.unconfirmed_disks AS stored_unconfirmed,
         c.node_id AS charged_node, c.settled_at IS NULL AS is_draft, c.holdings,
         COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
-        JSON_EXTRACT(i.request, '$.external') IS NOT NULL OR (i.state = 'lost' AND c.id IS NOT NULL)
+        JSON_EXTRACT(i.request, '$.external') IS NOT NULL
+            OR (i.state = 'lost' AND c.id IS NOT NULL
+                AND NOT EXISTS (SELECT 1 FROM nodes r WHERE r.id = :node_id AND INSTR(r.rival_domains, i.uuid) > 0))
             OR EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming')
             OR EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid
                 AND o.state IN ('pending', 'running')
-                AND (o.kind <> 'clean' OR o.node_id = :node_id OR JSON_EXTRACT(o.params, '$.put_back') IS NOT NULL))
+                AND (o.kind <> 'clean' OR o.node_id = :node_id
+                    OR JSON_EXTRACT(o.params, '{CleanParams.path("put_back")}') IS NOT NULL))
             AS is_exempt
     FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     LEFT JOIN nodes n ON n.id = c.node_id

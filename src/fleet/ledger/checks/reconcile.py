@@ -21,7 +21,8 @@ from fleet.ledger.db.row_by_row import Stuck, work_on_each
 from fleet.ledger.db.statements import Record, Source, Sql, amounts_of, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.quotas import quota_counters
-from fleet.ledger.records import events, leases
+from fleet.ledger.records import events
+from fleet.ledger.records.control_plane import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import CLUSTER_DIMENSIONS
 from fleet.model.supply import NO_NODE
@@ -91,7 +92,7 @@ def reconcile(
     """Run one pass, or stop with `LeaseLost`. Tests use `between`, which is called between finding and fixing."""
     start = elapsed()
     stuck = list[Stuck[str]]()
-    fenced: Callable[..., Any] = partial(leases.fenced, db, lease)
+    under_lease: Callable[..., Any] = partial(leases.under_lease, db, lease)
 
     def for_each(kind: str, keys: Iterable[Any], work: Callable[[Any], R]) -> list[R]:
         results, failed = work_on_each(keys, work)
@@ -99,11 +100,11 @@ def reconcile(
         return results
 
     expired = claim_charges.EXPIRED.scalars(db, namespace=None)
-    folded = for_each("claim", expired, partial(fenced, claim_charges.fold_expired))
+    folded = for_each("claim", expired, partial(under_lease, claim_charges.fold_expired))
     namespaces = {row["uuid"]: row["namespace"] for row in rehome.CLAIMS.all(db)}
     rehomed = for_each("claim", namespaces, lambda uuid: rehome.rehome(db, lease, uuid, namespaces[uuid]))
     for_each("instance", gpu_memory.uncounted(db), partial(gpu_memory.count, db))
-    recounted = for_each("node", _miscounted(db), partial(fenced, _recount))
+    recounted = for_each("node", _miscounted(db), partial(under_lease, _recount))
     with db.read() as conn:
         nodes = expected_totals.nodes(conn)
         counters = expected_holdings.differences(conn)
@@ -118,10 +119,12 @@ def reconcile(
         ]
     between()
     fixed = [
-        found for kind, fix, keys in repairs for found in for_each(kind, keys, partial(fenced, _correct, fix, kind))
+        found
+        for kind, fix, keys in repairs
+        for found in for_each(kind, keys, partial(under_lease, _correct, fix, kind))
     ]
     if wrong(expected_totals.cluster(db)):
-        fixed.append(fenced(_correct, _fix_cluster, "cluster", ""))
+        fixed.append(under_lease(_correct, _fix_cluster, "cluster", ""))
     return PassReport(
         nodes=len(nodes),
         corrections=tuple(correction for corrections in fixed for correction in corrections),

@@ -14,10 +14,13 @@ from fleet.ledger.checks.event_counts import COUNT_EVENTS
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql
 from fleet.ledger.nodes.outages import EVACUATES_IN_OUTAGE
-from fleet.ledger.records import events, idempotency, leases, namespaces, summaries
-from fleet.ledger.records.descents import MAY_HAVE_REPLACED
-from fleet.ledger.records.summaries import Subject
-from fleet.ledger.records.usage import USAGE
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespace_keys
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.ledger.records.history.usage import USAGE
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.snapshots.descents import MAY_HAVE_REPLACED
 from fleet.model import power_events
 from fleet.model.cluster_config import ClusterConfig
 
@@ -116,7 +119,7 @@ def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dic
     # Users reach events and decisions through the instance, so it stays as long as they do.
     run("instances", _delete_instances, max(events_seconds, decisions_seconds))
     run("idempotency_keys", _delete_keys, idempotency.KEPT_SECONDS)
-    run("expired_keys", namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS)
+    run("expired_keys", namespace_keys.forget_expired_keys, namespace_keys.EXPIRED_KEPT_SECONDS)
     return deleted
 
 

@@ -5,7 +5,18 @@ from typing import Final, NamedTuple
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.task_state.tasks import IS_OF_BROKEN_HOST
+from fleet.model.maintenance import Options
+from fleet.model.operation_params import (
+    CleanParams,
+    DestructiveParams,
+    DiskMoveParams,
+    MigrationParams,
+    PowerParams,
+    RestoreParams,
+)
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, RebalanceDetails
 
 SHOWN_MAX: Final = 100  # for each feature
 WRITER_SINCE: Final = "r0026"
@@ -40,6 +51,16 @@ def _setting(since: str, name: str, key: str, *, default: str) -> _Feature:
     )
 
 
+def _nodes_with_pool_flag(flag: str) -> Sql:
+    """`flag` is a field of `PoolSample`. In the search text, a colon would begin a parameter."""
+    return Sql(f"""
+        SELECT '' AS namespace, n.name, '' AS uuid FROM nodes n JOIN node_metrics m ON m.node_id = n.id
+        WHERE n.state <> 'deleted'
+            AND INSTR(REPLACE(REPLACE(m.metrics, ' ', ''), ':', '='), '"{flag}"=true') > 0
+        ORDER BY n.name LIMIT :limit
+    """)
+
+
 FEATURES: Final = (
     _setting("r0023", "strict names", "STRICT_NAMES", default="false"),
     _setting("r0024", "a limit on disk activity", "DISK_BUSY_MS_MAX", default="1200"),
@@ -49,6 +70,85 @@ FEATURES: Final = (
     _setting("r0024", "a pool for new disks", "NEW_DISKS_POOL", default="default"),
     _setting("r0026", "pools that are closed to tenants", "POOLS_CLOSED_TO_TENANTS", default=""),
     _setting("r0026", "the fast pace of recovery", "RECOVERY_PACE", default="normal"),
+    _setting("r0033", "the automatic return of nodes", "AUTO_RETURN", default="false"),
+    _setting("r0032", "a default restart policy", "DEFAULT_RESTART", default="no"),
+    _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
+    _Feature(
+        since="r0033",
+        name="a task that takes guests off a broken host",  # an earlier release would take the live node for fenced
+        users=Sql(f"""
+            SELECT '' AS namespace, t.node AS name, t.id AS uuid FROM tasks t
+            WHERE t.state = 'running' AND {IS_OF_BROKEN_HOST} LIMIT :limit
+        """),
+        remedy="let it finish, or run `fleet task cancel`",
+    ),
+    _Feature(
+        since="r0031",
+        name="a node that may have guests which the restored ledger has elsewhere",  # they could then run twice
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM nodes
+            WHERE state <> 'deleted' AND (survey = 'due' OR rival_domains IS NOT NULL) ORDER BY name LIMIT :limit
+        """),
+        remedy="bring the node back and run `fleet ctl rebuild-ledger`, or switch it off and evacuate it",
+    ),
+    _Feature(
+        since="r0028",
+        name="a network with two subnets, or with exclusions",  # an earlier release could read no network at all
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM networks WHERE COALESCE(
+                JSON_EXTRACT(definition, '$.second_subnet'), JSON_EXTRACT(definition, '$.exclude')) IS NOT NULL
+            ORDER BY name LIMIT :limit
+        """),
+        remedy="run `fleet network update` with --clear exclude, and with --clear ipv4 or --clear ipv6",
+    ),
+    _Feature(
+        since="r0028",
+        name="a named address with the gateway or the DNS servers of its network",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted'
+                AND INSTR(JSON_EXTRACT(request, '$.interfaces'), '"inherits"') > 0
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="name both, with gateway= and dns= in `fleet instance update --network`",
+    ),
+    _Feature(
+        since="r0028",
+        name="a node whose RBD pool has a separate data pool",  # an earlier release would measure the wrong pool
+        users=_nodes_with_pool_flag("has_data_pool"),
+        remedy="empty the pool with `fleet instance disk move`, and remove its setting rbd_default_data_pool",
+    ),
+    _Feature(
+        since="r0028",
+        name="a node whose RBD pool has mirrored disks",  # an earlier release would take the mirror for a writer
+        users=_nodes_with_pool_flag("has_mirrored_disks"),
+        remedy="move the disks that `rbd mirror pool status --verbose` lists to another pool, or end their mirroring; "
+        "both remove their copies in the other cluster",
+    ),
+    _Feature(
+        since="r0028",
+        # An earlier worker replaces the filter in all definitions but the saved one (`libvirt/xml/revision.py`).
+        name="a sleeping guest with a newer filter",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state = 'stopped' AND sleeping = 1
+                AND INSTR(JSON_EXTRACT(guest, '$.features'), '"portable_seed"') > 0
+                AND INSTR(JSON_EXTRACT(request, '$.interfaces'), '"filtered"') > 0
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="start the instance, or stop it until the rollback has ended",
+    ),
+    _Feature(
+        since="r0028",
+        # Only the report of an earlier worker takes these features back. Until then, no node fits the guest.
+        name="a guest with a newer seed on a node that is down",
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM instances i JOIN nodes n ON n.id = i.node_id
+            WHERE i.state <> 'deleted' AND (i.state = 'lost' OR n.state = 'missing')
+                AND (INSTR(JSON_EXTRACT(i.guest, '$.features'), '"portable_seed"') > 0
+                    OR INSTR(JSON_EXTRACT(i.guest, '$.features'), '"new_machine_id"') > 0)
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="bring the node back, or evacuate it",
+    ),
     _Feature(
         since="r0027",
         name="automatic addresses, filters or changed networks",
@@ -104,27 +204,33 @@ FEATURES: Final = (
     _Feature(
         since="r0026",
         name="an evacuation with waiting replicas",  # an earlier release would give them up at the deadline
-        users=Sql("""
+        users=Sql(f"""
             SELECT '' AS namespace, node AS name, id AS uuid FROM tasks
-            WHERE state = 'running' AND JSON_EXTRACT(params, '$.waiting_replicas[0]') IS NOT NULL LIMIT :limit
+            WHERE state = 'running'
+                AND JSON_EXTRACT(params, '{EvacuationTaskParams.path("waiting_replicas")}[0]') IS NOT NULL
+            LIMIT :limit
         """),
         remedy="bring the node back, or run `fleet task cancel`",
     ),
     _Feature(
         since="r0024",
         name="the return of guests after a maintenance",  # an earlier release would skip the moves
-        users=Sql("""
+        users=Sql(f"""
             SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
-            WHERE state = 'running' AND JSON_EXTRACT(details, '$.put_back') IS NOT NULL LIMIT :limit
+            WHERE state = 'running'
+                AND JSON_EXTRACT(details, '{RebalanceDetails.path("put_back")}') IS NOT NULL
+            LIMIT :limit
         """),
         remedy="let it finish, or run `fleet task cancel`",
     ),
     _Feature(
         since="r0026",
         name="an evacuation after the fence level `ceph`",  # an earlier release would take the node for off
-        users=Sql("""
+        users=Sql(f"""
             SELECT '' AS namespace, node AS name, id AS uuid FROM tasks
-            WHERE state = 'running' AND JSON_EXTRACT(details, '$.blocked_only') IS NOT NULL ORDER BY node LIMIT :limit
+            WHERE state = 'running'
+                AND JSON_EXTRACT(details, '{EvacuationDetails.path("blocked_only")}') IS NOT NULL
+            ORDER BY node LIMIT :limit
         """),
         remedy="let it finish, or run `fleet task cancel`",
     ),
@@ -188,9 +294,10 @@ FEATURES: Final = (
     _Feature(
         since="r0024",
         name="UEFI variables that have not followed their root disk",  # see `libvirt/boot/moved_variables.py`
-        users=Sql("""
+        users=Sql(f"""
             SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-            WHERE o.kind = 'move_disk' AND o.state = 'done' AND JSON_EXTRACT(o.params, '$.disk') IN ('root', '"root"')
+            WHERE o.kind = 'move_disk' AND o.state = 'done'
+                AND JSON_EXTRACT(o.params, '{DiskMoveParams.path("disk")}') IN ('root', '"root"')
                 AND i.state <> 'deleted' AND INSTR(JSON_EXTRACT(i.guest, '$.features'), '"uefi"') > 0
                 AND NOT EXISTS (SELECT 1 FROM operations later WHERE later.instance_uuid = i.uuid
                     AND later.kind IN ('start', 'migrate') AND later.state = 'done'
@@ -237,9 +344,10 @@ FEATURES: Final = (
     _Feature(
         since="r0024",
         name="an unfinished migration with a bandwidth limit",
-        users=Sql("""
+        users=Sql(f"""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-            WHERE o.state IN ('pending', 'running') AND CAST(JSON_EXTRACT(o.params, '$.bandwidth_mb') AS INTEGER) > 0
+            WHERE o.state IN ('pending', 'running')
+                AND CAST(JSON_EXTRACT(o.params, '{MigrationParams.path("bandwidth_mb")}') AS INTEGER) > 0
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait for its operation, or cancel it",
@@ -329,9 +437,10 @@ FEATURES: Final = (
     _Feature(
         since="r0023",
         name="a delete that waits for a copy",
-        users=Sql("""
+        users=Sql(f"""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-            WHERE o.state IN ('pending', 'running') AND o.kind = 'delete' AND INSTR(o.params, 'awaited_copies') > 0
+            WHERE o.state IN ('pending', 'running') AND o.kind = 'delete'
+                AND INSTR(o.params, '{DestructiveParams.key("awaited_copies")}') > 0
                 AND i.state NOT IN ('deleting', 'deleted')
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
@@ -339,11 +448,11 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0023",
-        name="disks that the evacuation of a removed node has set aside",  # see `operations/displaced_disks.py`
-        users=Sql("""
+        name="disks that the evacuation of a removed node has set aside",  # see `operations/moves/displaced_disks.py`
+        users=Sql(f"""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
             WHERE o.state IN ('pending', 'running') AND o.kind = 'clean'
-                AND JSON_EXTRACT(o.params, '$.mounts') IS NOT NULL
+                AND JSON_EXTRACT(o.params, '{CleanParams.path("mounts")}') IS NOT NULL
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait until a node of their storage has put them back",
@@ -351,9 +460,10 @@ FEATURES: Final = (
     _Feature(
         since="r0023",
         name="an unfinished restore of single disks",
-        users=Sql("""
+        users=Sql(f"""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-            WHERE o.state IN ('pending', 'running') AND JSON_EXTRACT(o.params, '$.only_disks') IS NOT NULL
+            WHERE o.state IN ('pending', 'running')
+                AND JSON_EXTRACT(o.params, '{RestoreParams.path("only_disks")}') IS NOT NULL
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait for its operation, or cancel it",
@@ -365,7 +475,8 @@ FEATURES: Final = (
             SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND (
                 JSON_EXTRACT(request, '$.shutdown_seconds') IS NOT NULL
                 OR uuid IN (SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running')
-                    AND CAST(JSON_EXTRACT(params, '$.shutdown_seconds') AS INTEGER) > {SHUTDOWN_SECONDS_DEFAULT}))
+                    AND CAST(JSON_EXTRACT(params, '{PowerParams.path("shutdown_seconds")}') AS INTEGER)
+                        > {SHUTDOWN_SECONDS_DEFAULT}))
             ORDER BY namespace, name LIMIT :limit
         """),
         remedy=f"update the instance with --shutdown-timeout {SHUTDOWN_SECONDS_DEFAULT}, and let its stop end",
@@ -373,19 +484,23 @@ FEATURES: Final = (
     _Feature(
         since="r0023",
         name="a maintenance with a shutdown timeout",
-        users=Sql("""
+        users=Sql(f"""
             SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
-            WHERE state = 'running' AND JSON_EXTRACT(details, '$.shutdown_seconds') IS NOT NULL LIMIT :limit
+            WHERE state = 'running'
+                AND JSON_EXTRACT(details, '{Options.path("shutdown_seconds")}') IS NOT NULL
+            LIMIT :limit
         """),
         remedy="let it finish, or run `fleet maintenance cancel`",
     ),
     _Feature(
         since="r0024",
         name="a maintenance with --settle, --pause-after-wave or --ignore-reserve",
-        users=Sql("""
+        users=Sql(f"""
             SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
-            WHERE state = 'running' AND COALESCE(JSON_EXTRACT(details, '$.settle_seconds'),
-                JSON_EXTRACT(details, '$.pause_after_wave'), JSON_EXTRACT(details, '$.ignore_reserve')) IS NOT NULL
+            WHERE state = 'running'
+                AND COALESCE(JSON_EXTRACT(details, '{Options.path("settle_seconds")}'),
+                    JSON_EXTRACT(details, '{Options.path("pause_after_wave")}'),
+                    JSON_EXTRACT(details, '{Options.path("ignore_reserve")}')) IS NOT NULL
             LIMIT :limit
         """),
         remedy="let it finish, or run `fleet maintenance cancel`",

@@ -20,7 +20,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import Trouble, classify, is_contended
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
-from fleet.ledger.records import cluster_config, events, idempotency, namespaces
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.requests import idempotency
 from fleet.model import custom_resources
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.payer import Headroom

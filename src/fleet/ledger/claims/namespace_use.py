@@ -4,8 +4,8 @@ from collections.abc import Collection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts
 
 SMALL_INSTANCES_MAX = 100
@@ -40,4 +40,4 @@ def recent(db: Database, namespaces: Collection[str]) -> dict[str, Amounts]:
 
 def store_large(db: Database, lease: leases.LeaderLease) -> None:
     sums = {row["namespace"]: {name: int(row[name]) for name in CLUSTER_DIMENSIONS} for row in OF_LARGE.all(db)}
-    leases.fenced(db, lease, summaries.store, Subject.NAMESPACE_USE, sums)
+    leases.under_lease(db, lease, summaries.store, Subject.NAMESPACE_USE, sums)

@@ -10,7 +10,8 @@ from fleet.ledger.claims import claim_charges
 from fleet.ledger.claims.claim_charges import PAID_BY_CLUSTER
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
-from fleet.ledger.records import events, leases
+from fleet.ledger.records import events
+from fleet.ledger.records.control_plane import leases
 from fleet.model.resources import Amounts
 
 BATCH = 100

@@ -21,7 +21,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from fleet.ledger.db import writer
 from fleet.ledger.db.database_servers import Servers
-from fleet.ledger.db.driver_errors import Trouble, classify, redact, unavailable
+from fleet.ledger.db.driver_errors import DISK_FULL, Trouble, WouldWaitForRoom, classify, redact, unavailable
 from fleet.model.errors import DatabaseUnavailable
 
 R = TypeVar("R")
@@ -72,6 +72,11 @@ class Database:
     def is_galera(self) -> bool:
         with self.read() as conn:
             return writer.TERM in conn.info
+
+    def require_room(self) -> None:
+        """Raise if a statement of this process has just failed for the disk of its server. Reads would not show it."""
+        if self._servers.is_full:
+            raise DatabaseUnavailable(f"{DISK_FULL}; free some space on its host")
 
     def _engine(self, pool_size: int, *, autocommit: bool) -> Engine:
         if self.is_sqlite:
@@ -150,6 +155,10 @@ class Database:
                 _call_all(callbacks)
                 return result
             except DatabaseUnavailable as error:
+                # `on_lost` runs a unit of its own, which has wrapped the error once more.
+                cause = error.__cause__ or error
+                if isinstance(cause, WouldWaitForRoom):
+                    raise unavailable(cause, in_doubt=in_doubt is not None) from cause
                 raise (error if in_doubt is None else unavailable(last, in_doubt=True)) from error
             except (DBAPIError, PoolTimeout) as error:
                 last = error
@@ -196,6 +205,8 @@ class Database:
         try:
             if self.is_sqlite:
                 conn.begin()
+            else:
+                self._servers.refuse_hanging_commit(conn)
             result = work(conn)
             committing = True
             if not conn.info[COMMITTED]:

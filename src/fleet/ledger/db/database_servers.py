@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import Any
 
 import pymysql
@@ -18,15 +19,18 @@ from pymysql.constants import CLIENT, ER
 from sqlalchemy import URL, Connection, make_url
 from sqlalchemy.exc import DBAPIError, DisconnectionError, InvalidatePoolError
 
-from fleet.ledger.db import sessions, writer
+from fleet.ledger.db import binary_log, sessions, writer
 from fleet.ledger.db.driver_errors import (
     DEPOSED,
+    LOCK_WAIT_TIMEOUT,
     NOT_WRITABLE,
     OUTSIDE_CLUSTER,
     READ_ONLY,
     Trouble,
+    WouldWaitForRoom,
     classify,
     error_number,
+    is_disk_full,
 )
 from fleet.telemetry import get_logger
 
@@ -35,6 +39,8 @@ ANSWER_TIMEOUT_SECONDS = 5
 PING_AFTER_IDLE_SECONDS = 45
 CONFIRM_TERM_SECONDS = 1.0
 ROUNDS_MAX = 3  # through the list: one finds no writer, one takes over, and one follows a rival that was faster
+FULL_SECONDS = 15  # a disk counts as full for this long: writes that fit into their files still succeed
+SHUNNED_SECONDS = 600  # for this long, such a member is no cure for the full disk of another
 PORT = 3306
 WRITABLE = {0, "OFF"}  # values of read_only: a number before MariaDB 12, a word since
 _log = get_logger(__name__)
@@ -86,7 +92,29 @@ class Servers:
         self._lost_at = float("-inf")
         self._term: writer.Term | None = None  # that of the newest connection
         self._term_confirmed_at = float("-inf")
+        self._full_at: dict[int, float] = {}  # by server: when a statement last failed for its disk
+        self._has_binary_log = False
+        self._may_lack_room = False
+        self._term_to_end: writer.Term | None = None  # of a writer whose disk is full
+        self._stamps_seen = (-1, 0.0)  # the writer's count, and since when
         self._lock = threading.Lock()
+
+    @property
+    def is_full(self) -> bool:
+        return self._was_full(self._current, FULL_SECONDS)
+
+    def refuse_hanging_commit(self, conn: Connection) -> None:
+        """Raise `WouldWaitForRoom`. It asks from a sign of a hanging commit until the server has room."""
+        if not self._has_binary_log or not self._may_lack_room:
+            return
+        if binary_log.lacks_room(conn):
+            reason = "its binary log has no room"
+            self._note_full(conn, reason)
+            raise WouldWaitForRoom(reason)
+        self._may_lack_room = False
+
+    def _was_full(self, index: int, seconds: float) -> bool:
+        return time.monotonic() - self._full_at.get(index, float("-inf")) < seconds
 
     def connect(
         self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any], **overrides: Any
@@ -95,7 +123,8 @@ class Servers:
         start = self._current
         order = [*range(start, len(self.urls)), *range(start)]
         failures: dict[int, pymysql.Error] = {}
-        depose = None
+        term_to_end = self._term_to_end
+        depose = term_to_end
         reason = ""
         for _ in range(ROUNDS_MAX):
             named_writers = []
@@ -107,7 +136,7 @@ class Servers:
                     connection = dialect.connect(*arguments, **own_options)
                     term = self._accept(connection, depose)
                 except writer.WriterElsewhere as elsewhere:
-                    named_writers.append(elsewhere.writer)
+                    named_writers.append(self._with_seen_silence(elsewhere.writer))
                     reason = str(elsewhere)
                 except pymysql.OperationalError as refused:
                     failures[index] = refused
@@ -115,6 +144,8 @@ class Servers:
                 else:
                     self._switch(index, reason)
                     self._term = term
+                    if self._term_to_end == term_to_end:
+                        self._term_to_end = None
                     record.info["server"] = index
                     if term is not None:
                         record.info[writer.TERM] = term
@@ -124,6 +155,15 @@ class Servers:
             # A term that began during this round may be at an address that was tried before it.
             depose = named_writers[0].term
         raise pymysql.OperationalError(OUTSIDE_CLUSTER, "the writer of the Galera cluster keeps changing")
+
+    def _with_seen_silence(self, named: writer.Writer) -> writer.Writer:
+        """A stamp in the future hides the writer's silence, which then counts from this process's first sight of it."""
+        now = time.monotonic()
+        stamps, seen_at = self._stamps_seen
+        if stamps != named.stamps:
+            self._stamps_seen = (named.stamps, now)
+            return named
+        return replace(named, is_silent=named.is_silent or now - seen_at > writer.SILENT_SECONDS)
 
     def _accept(self, connection: Any, depose: writer.Term | None) -> writer.Term | None:
         """Set up the session, and return its term on Galera. If the server is not the one to use, close and raise."""
@@ -137,6 +177,7 @@ class Servers:
                 raise pymysql.OperationalError(OUTSIDE_CLUSTER, "the server runs without its Galera cluster")
             term = _attach(connection, depose) if server.is_galera else None
             on_error.pop_all()
+        self._has_binary_log = server.has_binary_log
         return term
 
     def check(self, connection: Any, record: Any, _proxy: Any) -> None:
@@ -184,9 +225,24 @@ class Servers:
         """Leave a server that is lost or refuses writes. Of several threads, only the first moves to the next one."""
         if classify(error) is Trouble.LOST or error_number(error) in {DEPOSED, OUTSIDE_CLUSTER}:
             self._replace_connections()
+        # A commit that waits for room gives no reply, and keeps its rows locked.
+        if classify(error) is Trouble.LOST or error_number(error) == LOCK_WAIT_TIMEOUT or is_disk_full(error):
+            self._may_lack_room = True
         current = self._current
         if error_number(error) in NOT_WRITABLE and not conn.invalidated and conn.info.get("server") == current:
             self._switch((current + 1) % len(self.urls), str(error.orig))
+        if is_disk_full(error) and not conn.invalidated:
+            self._note_full(conn, str(error.orig))
+
+    def _note_full(self, conn: Connection, reason: str) -> None:
+        """Have the next connection make another Galera member the writer. Without Galera, only an operator can."""
+        index = conn.info.get("server", 0)
+        term = conn.info.get(writer.TERM)
+        self._full_at[index] = time.monotonic()
+        others = [other for other in range(len(self.urls)) if not self._was_full(other, SHUNNED_SECONDS)]
+        if term is not None and index == self._current and others:
+            self._term_to_end = term
+            self._switch(others[0], reason)
 
     def _switch(self, index: int, reason: str) -> None:
         with self._lock:

@@ -17,6 +17,11 @@ OUTSIDE_CLUSTER = 1047  # a Galera member that cannot serve
 DEPOSED = 1231  # the session's Galera member is no longer the writer; see `writer.REQUIRE_STAMP`
 NOT_WRITABLE = {READ_ONLY, OUTSIDE_CLUSTER}
 TOO_MANY_CONNECTIONS = {1040, 1203, 1226}
+_DISK_FULL = {1021, 1114}  # the second says "the table is full", which InnoDB's tables are only with their disk
+# Errors of files and of storage engines. They have the system's error only in their text: no space, or no quota.
+_QUOTES_ERRNO = {3, 1004, 1005, 1026, 1030}
+_NO_SPACE = re.compile(r"(?:Errcode:|errno:|error) (?:28|122)\b")
+DISK_FULL = "the disk of the ledger's database is full"
 # Out of memory (1041), unknown database (1049), access denied, client errors.
 _CANNOT_SERVE = {*TOO_MANY_CONNECTIONS, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
 # Duplicate entry, syntax error, and invalid or out-of-range values: the server's message quotes the value.
@@ -49,9 +54,26 @@ def error_number(error: DBAPIError) -> int | None:
     return args[0] if args and isinstance(args[0], int) else None
 
 
+class WouldWaitForRoom(DatabaseUnavailable):
+    """The transaction was not begun, because its commit would hang (`binary_log.py`)."""
+
+
+def is_disk_full(error: BaseException | None) -> bool:
+    if isinstance(error, WouldWaitForRoom):
+        return True
+    if not isinstance(error, DBAPIError):
+        return False
+    if isinstance(error.orig, sqlite3.Error):
+        return getattr(error.orig, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+    number = error_number(error)
+    return number in _DISK_FULL or (number in _QUOTES_ERRNO and _NO_SPACE.search(str(error.orig)) is not None)
+
+
 def classify(error: BaseException | None) -> Trouble:
     if not isinstance(error, DBAPIError):
         return Trouble.UNAVAILABLE if isinstance(error, PoolTimeout) else Trouble.BUG
+    if is_disk_full(error):
+        return Trouble.UNAVAILABLE
     if isinstance(error.orig, sqlite3.Error):
         text = str(error.orig)
         if isinstance(error, IntegrityError) and "UNIQUE" in text:
@@ -102,7 +124,7 @@ def unavailable(error: Exception | None, *, in_doubt: bool = False) -> DatabaseU
     outcome = "nothing was decided, try again"
     if in_doubt:
         outcome = "whether the change was made is not known, ask again with the same Idempotency-Key"
-    problem = "the ledger's database did not answer"
+    problem = DISK_FULL if is_disk_full(error) else "the ledger's database did not answer"
     readable = f"{problem} ({in_words(error)}); {outcome}"
     return DatabaseUnavailable(
         f"{problem} ({why}); {outcome}", public_message=f"{problem}; {outcome}", operator_message=readable

@@ -1,4 +1,4 @@
-"""What each server of `DATABASE_URL` says about its replication. The queries need no privilege."""
+"""What each server of `DATABASE_URL` says about its replication and its certificate. The queries need no privilege."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from sqlalchemy import URL, Connection, NullPool, create_engine
+from sqlalchemy import URL, Connection, Engine, NullPool, create_engine
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger.db.database_servers import WRITABLE, address_of, driver_options
@@ -17,6 +17,14 @@ _STATUS: Final = """
     SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_status', 'Slaves_running', 'Slave_running',
         'wsrep_provider_name', 'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state',
         'wsrep_flow_control_active', 'wsrep_flow_control_requested')
+"""
+_CERTIFICATE: Final = "SHOW STATUS WHERE Variable_name IN ('Ssl_server_not_before', 'Ssl_server_not_after')"
+# The role sets `pc.npvo` exactly with `sf_galera_start_without_one`, whose floor is in a file on the host.
+# Its watchdog holds the named lock.
+_MEMBER: Final = """
+    SELECT @@timestamp AS clock, @@global.read_only AS `read_only`,
+        LOCATE('pc.npvo = true', @@global.wsrep_provider_options) > 0 AS has_floor,
+        IS_USED_LOCK('sf-galera-killed') IS NOT NULL AS was_killed
 """
 _SERVING_STATES: Final = {"2", "4"}  # Donor, which mariabackup does not block, and Synced
 
@@ -51,6 +59,8 @@ class Member:
     stalls_cluster: bool  # it has asked
     clock: ClockOffset
     is_writable: bool = True  # a read-only member votes, but cannot become the writer
+    has_floor: bool = False  # it serves only with a majority of all members, also of those that have left
+    was_killed: bool = False  # within a day, by the role's watchdog, because it stalled the cluster
 
 
 State = Primary | Replica | Member | None
@@ -71,6 +81,14 @@ def members_of(states: Mapping[str, State]) -> dict[str, Member]:
     return {address: state for address, state in states.items() if isinstance(state, Member)}
 
 
+def is_well(state: State) -> bool:
+    if isinstance(state, Member):
+        return state.serves and not state.stalls_cluster
+    if isinstance(state, Replica):
+        return state.receives_and_applies
+    return isinstance(state, Primary)
+
+
 def why_stops_without(states: Mapping[str, State], host: str) -> str | None:
     """Return why writes would not go on by themselves without a host, which may be down already.
 
@@ -84,7 +102,7 @@ def why_stops_without(states: Mapping[str, State], host: str) -> str | None:
     if not any(others.values()):
         return "no other database server answers"
     if members_of(states):
-        return _why_galera_stops(members_of(others))
+        return _why_galera_stops(members_of(others), member_count=len(states))
     primaries = [state for state in others.values() if isinstance(state, Primary)]
     if not primaries:
         return "no other host has a MariaDB primary, and only an operator can promote a replica"
@@ -94,12 +112,14 @@ def why_stops_without(states: Mapping[str, State], host: str) -> str | None:
     return None
 
 
-def _why_galera_stops(survivors: Mapping[str, Member]) -> str | None:
+def _why_galera_stops(survivors: Mapping[str, Member], member_count: int) -> str | None:
     serving = {address: member for address, member in survivors.items() if member.serves}
     if not serving:
         return "no other Galera member serves"
     # Galera needs a majority of its present members, among which an expelled host no longer counts.
     size = max(member.cluster_size for member in serving.values())
+    if any(member.has_floor for member in serving.values()):
+        size = max(size, member_count)
     if 2 * len(serving) <= size:
         return f"only {len(serving)} of {size} Galera members would serve, which is no majority"
     if any(member.cluster_size < len(serving) for member in serving.values()):
@@ -124,16 +144,31 @@ def clock_skews(members: Mapping[str, Member]) -> dict[str, float]:
     }
 
 
-def _state(url: URL) -> State:
-    engine = create_engine(
+def certificate_dates(url: URL) -> tuple[str, str] | None:
+    """Return the validity of the server's certificate, as OpenSSL prints it. None: no answer, or no TLS."""
+    try:
+        with _engine(url).connect() as conn:
+            status = {row.Variable_name: row.Value for row in conn.exec_driver_sql(_CERTIFICATE)}
+    except DBAPIError:
+        return None
+    if not status.get("Ssl_server_not_after"):
+        return None
+    return status["Ssl_server_not_before"], status["Ssl_server_not_after"]
+
+
+def _engine(url: URL) -> Engine:
+    return create_engine(
         url,
         poolclass=NullPool,
         connect_args=driver_options(url) | _TIMEOUTS,
         isolation_level="AUTOCOMMIT",
         skip_autocommit_rollback=True,  # a Galera member that is cut off refuses a ROLLBACK
     )
+
+
+def _state(url: URL) -> State:
     try:
-        with engine.connect() as conn:
+        with _engine(url).connect() as conn:
             status = {row.Variable_name: row.Value for row in conn.exec_driver_sql(_STATUS)}
             if status.get("wsrep_provider_name") == "Galera":
                 return _member(conn, status)
@@ -148,7 +183,7 @@ def _state(url: URL) -> State:
 
 def _member(conn: Connection, status: Mapping[str, str]) -> Member:
     asked_at = time.monotonic()
-    row = conn.exec_driver_sql("SELECT @@timestamp AS clock, @@global.read_only AS `read_only`").one()
+    row = conn.exec_driver_sql(_MEMBER).one()
     answered_at = time.monotonic()
     clock_seconds = float(row.clock)
     return Member(
@@ -158,4 +193,6 @@ def _member(conn: Connection, status: Mapping[str, str]) -> Member:
         stalls_cluster=status.get("wsrep_flow_control_requested") == "true",
         clock=ClockOffset(clock_seconds - answered_at, clock_seconds - asked_at),
         is_writable=row.read_only in WRITABLE,
+        has_floor=bool(row.has_floor),
+        was_killed=bool(row.was_killed),
     )

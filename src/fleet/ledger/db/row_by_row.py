@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from fleet.ledger.db.driver_errors import is_contended
-from fleet.ledger.records.leases import LeaseLost
+from fleet.ledger.records.control_plane.leases import LeaseLost
 from fleet.model.errors import DatabaseUnavailable
 
 T = TypeVar("T")

@@ -80,10 +80,21 @@ table(
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
     column("auto_cordoned", Boolean, "0", since=26),  # see `nodes/cordons.py`
     column("awaits_rebuild", Boolean, "0", index=True, since=27),  # see `networks/unknown_guests.py`
+    column("survey", String(16), null=True, index=True, since=31),  # this and the next: `nodes/surveys.py`
+    column("rival_domains", JSON, null=True, since=31),
+    column("last_sample", JSON, null=True, since=31),  # this and the next: `nodes/last_samples.py`
+    column("last_sample_at", Moment, null=True, since=31),
+    column("shutdown_at", Moment, null=True, since=33),  # like `stopped_at`, if the whole host was shutting down
+    column("fence_refusal", String(32), null=True, since=33),  # why it is not fenced now,
+    column("fence_refusal_outage_at", Moment, null=True, since=33),  # in the outage after this sample
+    column("return_state", String(16), null=True, index=True, since=33),  # this and the next three: `nodes/returns.py`
+    column("healthy_since", Moment, null=True, since=33),
+    column("failed_at", Moment, null=True, since=33),
+    column("has_failed_twice", Boolean, "0", since=33),
 )
 
 table(
-    "node_labels",  # `nodes.labels` as rows, to find the nodes of a group
+    "node_labels",  # `nodes.labels` as rows, to find the nodes of a topology
     column("node_id", RowId, primary_key=True, autoincrement=False),
     column("label", String(63), primary_key=True),
     column("value", String(63)),
@@ -138,6 +149,11 @@ table(
     column("generation", BigInteger, "0"),
     column("updated_at", Moment, index=True),
     column("storage", Name, "", index=True, since=11),  # NODE_STORAGE; empty for local disks
+    column("departed_cpus", Amount, "0", since=29),  # this and the next columns: `capacity/departures.py`
+    column("departed_memory_mb", Amount, "0", since=29),
+    column("departed_sampled_memory_mb", Amount, "0", since=29),
+    column("departed_sampled_disk_gb", Amount, "0", since=29),
+    column("departed_at", Moment, "0", since=29),
 )
 
 table(
@@ -295,7 +311,7 @@ table(
     column("wait_deadline_at", Moment, null=True, since=12),  # set if it had to wait for capacity
     column("wait_reason", Text, null=True, since=12),
     column("sleeping", Boolean, "0", since=12),  # only in the state stopped: its memory is saved
-    column("lost_from", String(16), null=True, since=12),  # its state before an evacuation made it `lost`
+    column("lost_from", String(16), null=True, since=12),  # its state before its loss, or `DELETED_WITHOUT_NODE`
     column("next_size", JSON, null=True, since=12),  # during a resize: its size now and after its next start
     column("revision", Moment, "0", since=14),  # grows with each update; a time, so that no restore repeats a value
     column("protected", Boolean, "0", since=14),
@@ -311,13 +327,15 @@ table(
     column("disk_ids", JSON, null=True, since=23),
     column("disk_move", JSON, null=True, since=24),
     column("rescue", JSON, null=True, since=27),
+    column("unconfirmed", Boolean, "0", index=True, since=31),  # since a restore; see `nodes/surveys.py`
+    column("history_at", Moment, "0", since=29),  # the last reading of `records/snapshots/history_clock.py`
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
     index("namespace", "state", "watches_listed", since=14),
     index("node_id"),
     index("state", "updated_at"),
-    index("state", "created_at", since=16),  # this and the next three: `records/instance_search.py`
+    index("state", "created_at", since=16),  # this and the next three: `records/instance_queries/instance_search.py`
     index("namespace", "state", "created_at", since=16),
     index("name", since=16),
     index("sleeping", "pause_reason", since=16),
@@ -421,7 +439,7 @@ table(
 )
 
 table(
-    "instance_addresses",  # MAC addresses, and the IP addresses that requests name (`records/addresses.py`)
+    "instance_addresses",  # MAC addresses, and the IP addresses that requests name (`networks/addresses.py`)
     column("network", Name, primary_key=True),  # empty for a MAC address
     column("address", String(39), primary_key=True),
     column("instance_uuid", Uuid),
@@ -430,17 +448,29 @@ table(
 )
 
 table(
+    "shared_addresses",  # the further instances that have an address, or rely on it (`networks/addresses.py`)
+    column("network", Name, primary_key=True),
+    column("address", String(39), primary_key=True),
+    column("instance_uuid", Uuid, primary_key=True),
+    column("role", String(16), primary_key=True),
+    index("instance_uuid"),
+    index("role"),
+    since=30,
+)
+
+table(
     "networks",
     column("node_network", Name, primary_key=True),
     column("name", Name),
     column("definition", JSON),  # a `ClusterNetwork`
     column("last_address", String(39), null=True),  # the next one is looked for after it
+    column("second_last_address", String(39), null=True, since=28),  # the same for `second_range`
     column("created_at", Moment),
     since=27,
 )
 
 table(
-    "rule_watches",  # the tags that the constraints of instances refer to (`records/watches.py`)
+    "rule_watches",  # the tags that the constraints of instances refer to (`records/instance_queries/watches.py`)
     column("tag_digest", String(32), primary_key=True),  # of the namespace, the key, and the value if one is asked for
     column("within_label", String(128), primary_key=True),  # empty: only on the instance's node
     column("instance_uuid", Uuid, primary_key=True, index=True),
@@ -469,7 +499,7 @@ table(
     column("operation_uuid", Uuid, null=True, since=13),  # of an incoming charge: the move that holds it
     column("holdings", JSON, null=True, since=19),  # of `node_resources`; NULL: none
     *amounts("exclusive_", EXCLUSIVE_DIMENSIONS, since=20),  # dedicated vCPUs and huge pages, for its claim
-    column("spare_disk_gb", Amount, "0", since=27),  # the second copy of a disk that moves; no quota counts it
+    column("spare_disk_gb", Amount, "0", since=27),  # of a rescue or of a disk's move; no quota counts it
     sa.UniqueConstraint("instance_uuid", "role"),
     index("node_id", "placed_at"),
     index("payer"),
@@ -543,7 +573,7 @@ table(
     column("attempts", Integer, "0"),
     column("attempts_max", Integer, "5"),
     column("lease_owner", String(128), null=True),
-    column("lease_number", BigInteger, "0"),  # the fencing number
+    column("lease_number", BigInteger, "0"),  # grows with each lease; a write must name the current number
     column("lease_expires_at", Moment, null=True),
     column("next_attempt_at", Moment),
     column("error", Text, null=True),
@@ -575,7 +605,7 @@ table(
     column("expected_seconds", BigInteger, null=True),
     column("details", JSON),
     column("params", JSON),
-    column("lease_number", BigInteger, "0"),  # the fencing number of the reconciler that advances it
+    column("lease_number", BigInteger, "0"),  # the lease number of the reconciler that advances it
     column("created_at", Moment),
     column("updated_at", Moment),
     column("deadline_at", Moment),
@@ -639,6 +669,7 @@ table(
     column("reason", Text),
     column("power", String(8), null=True),
     column("outage_at", Moment, null=True, since=22),  # the last sample before an automatic one
+    column("power_before", String(8), null=True, since=33),
     column("task_id", Uuid, null=True),
     column("created_at", Moment),
     column("finished_at", Moment, null=True),
@@ -708,7 +739,7 @@ table(
 )
 
 table(
-    "summaries",  # what the reconciler has computed from the whole fleet (`records/summaries.py`)
+    "summaries",  # what the reconciler has computed from the whole fleet (`records/control_plane/summaries.py`)
     column("name", String(64), primary_key=True),
     column("body", JSON),
     column("updated_at", Moment),
@@ -719,12 +750,12 @@ table(
     "leases",
     column("name", String(64), primary_key=True),
     column("holder", String(128), ""),
-    column("number", BigInteger, "0"),  # the fencing number, incremented for each new holder
+    column("number", BigInteger, "0"),  # incremented for each new holder
     column("expires_at", Moment, "0"),
 )
 
 table(
-    "group_turns",  # `records/group_turns.py`
+    "group_turns",  # `records/requests/group_turns.py`
     column("namespace", Name, primary_key=True),
     column("holder", String(36)),
     column("expires_at", Moment),
@@ -740,4 +771,50 @@ table(
     column("stamps", BigInteger, "0"),
     column("stamped_at", Moment),
     since=26,
+)
+
+table(
+    "conditions",  # the columns are those of `Tracked` in `model/notification.py`
+    column("id", String(255), primary_key=True),
+    column("severity", String(16)),
+    column("object", String(255)),
+    column("sentence", Text),
+    column("next_step", Text),
+    column("is_planned", Boolean),
+    column("started_at", Moment),
+    column("counts_from", Moment),
+    column("ended_at", Moment, null=True),
+    column("told", String(16), null=True),
+    column("told_at", Moment, null=True),
+    since=32,
+)
+
+table(
+    "condition_mutes",
+    column("id", String(255), primary_key=True),  # of the condition
+    column("ends_at", Moment),
+    since=32,
+)
+
+table(
+    "notifications",  # the messages that a target has not accepted yet
+    column("id", RowId, primary_key=True, autoincrement=True),
+    column("target", Name),  # its name, never its URL
+    column("severity", String(16)),
+    column("subject", Text),
+    column("body", Text),
+    column("created_at", Moment),
+    column("attempts", Integer, "0"),
+    column("next_attempt_at", Moment, null=True),  # NULL: given up
+    column("error", Text, null=True),  # of the last attempt
+    since=32,
+)
+
+table(
+    "notification_tests",  # a row for each control host that `fleet notify test` has asked
+    column("id", Uuid, primary_key=True),
+    column("host", String(255), primary_key=True),
+    column("created_at", Moment),
+    column("results", JSON, null=True),  # NULL until the host has answered
+    since=32,
 )

@@ -8,7 +8,7 @@ from pymysql.constants import ER
 from fleet.model.errors import InvariantViolation
 
 LOCK_WAIT_SECONDS: Final = 2
-_VARIABLES: Final = "@@tx_isolation, @@time_zone, @@innodb_lock_wait_timeout, @@global.read_only"
+_VARIABLES: Final = "@@tx_isolation, @@time_zone, @@innodb_lock_wait_timeout, @@global.read_only, @@log_bin"
 _GALERA: Final = "@@global.wsrep_on AND @@wsrep_provider <> 'none', @@wsrep_cluster_address <> ''"
 
 
@@ -16,6 +16,7 @@ class ServerKind(NamedTuple):
     read_only: int | str
     is_galera: bool
     names_cluster: bool  # also true of a member that was started without Galera, as for a repair
+    has_binary_log: bool
 
 
 def set_up(connection: Any) -> ServerKind:
@@ -32,8 +33,13 @@ def set_up(connection: Any) -> ServerKind:
             if error.args[0] != ER.UNKNOWN_SYSTEM_VARIABLE:
                 raise
             cursor.execute(f"SELECT {_VARIABLES}, FALSE, FALSE")  # a server that was built without Galera
-        *settings, read_only, is_galera, names_cluster = cursor.fetchone()
+        *settings, read_only, has_binary_log, is_galera, names_cluster = cursor.fetchone()
     found = dict(zip(wanted, settings, strict=True))
     if found != wanted:
         raise InvariantViolation(f"the database session has {found}, but the guard needs {wanted}")
-    return ServerKind(read_only, bool(is_galera), bool(names_cluster))
+    return ServerKind(
+        read_only=read_only,
+        is_galera=bool(is_galera),
+        names_cluster=bool(names_cluster),
+        has_binary_log=has_binary_log not in {0, "OFF"},
+    )

@@ -13,6 +13,7 @@ new term is committed, a COMMIT in doubt is either visible or never happens.
 | ... and one has too many connections                   | fails, since the load would follow it        |
 | ... and one fails, but the writer has committed lately | fails, since the writer serves other clients |
 | ... and one fails, and the writer is silent            | takes over                                   |
+| a member whose disk this process has found full        | takes over                                   |
 
 These rules only keep the writer in place. Safety depends on the stamp alone.
 The functions take the driver's connection, because most run before SQLAlchemy gets it.
@@ -47,7 +48,8 @@ STAMP: Final = (
 REQUIRE_STAMP: Final = "SET unique_checks = IF(ROW_COUNT() = 1, 'ON', 'deposed')"
 _READ: Final = f"""
     SET STATEMENT {SYNC_WAIT} FOR
-    SELECT MAX(member), COALESCE(MAX(epoch), 0), MAX(address), COUNT(*), {_NOW} - MAX(stamped_at) FROM writer_slots
+    SELECT MAX(member), COALESCE(MAX(epoch), 0), MAX(address), COUNT(*), {_NOW} - MAX(stamped_at), SUM(stamps)
+    FROM writer_slots
 """
 _LOCK: Final = "SELECT COALESCE(MAX(epoch), 0) FROM writer_slots FOR UPDATE"
 _ROWS: Final = ", ".join(f"({slot}, %(member)s, %(address)s, %(epoch)s, {_NOW})" for slot in range(SLOTS))
@@ -72,7 +74,8 @@ class Term(NamedTuple):
 class Writer:
     term: Term
     address: str | None
-    is_silent: bool
+    is_silent: bool  # by the time of its last stamp, which may be in the future
+    stamps: int = 0  # grows with each commit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,12 +147,12 @@ def commit(pooled: Any) -> None:
 
 
 def read(connection: Any) -> Writer:
-    ((member, epoch, address, slots, silent_us),) = _query(connection, _READ)
+    ((member, epoch, address, slots, silent_us, stamps),) = _query(connection, _READ)
     if not connection.get_autocommit():
         connection.rollback()  # only the first read of a transaction waits for the cluster
     if slots < SLOTS:
         return Writer(Term(None, epoch), address=None, is_silent=True)
-    return Writer(Term(member, epoch), address, is_silent=silent_us > SILENT_SECONDS * 1_000_000)
+    return Writer(Term(member, epoch), address, is_silent=silent_us > SILENT_SECONDS * 1_000_000, stamps=int(stamps))
 
 
 def member_of(connection: Any) -> Member:

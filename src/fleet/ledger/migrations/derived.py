@@ -1,6 +1,6 @@
 """Revisions 1 to 8 only add to the schema, so they are derived from the `since` marks in `db/schema.py`.
 
-`tests/ledger/schema/test_released_revisions.py` pins their DDL. Before you change or remove anything that they create,
+`tests/ledger/migrations/test_derived.py` pins their DDL. Before you change or remove anything that they create,
 write the old definition into that revision, as r0001 does for an index.
 """
 

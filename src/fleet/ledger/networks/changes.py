@@ -7,10 +7,12 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.networks import allocation, members, records, unknown_guests
+from fleet.ledger.networks import allocation, members, records, reliance, second_names, unknown_guests
 from fleet.ledger.networks.members import Member
-from fleet.ledger.records import events, idempotency, namespaces
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.errors import Conflict, NoSuch
 from fleet.names import SYSTEM
@@ -31,8 +33,13 @@ def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *,
         idempotency.keep(conn, keyed, {"name": network.name})
         namespaces.TOUCH.run(conn, name=SYSTEM)  # one at a time: no key keeps a name apart from all node networks
         _require_distinct(network, list(records.load(conn).values()))
-        INSERT.run(conn, node_network=network.node_network, name=network.name, definition=network.model_dump_json())
-        _hold_known(conn, network, list(members.of(conn, network)) if network.range else [])
+        second_names.require_none(conn, None, network)
+        INSERT.run(conn, node_network=network.node_network, name=network.name, definition=network.stored())
+        present = list(members.of(conn, network)) if network.range or network.exclude else []
+        _require_excludable(None, network, present)
+        _hold_known(conn, network, present)
+        if network.subnet:
+            reliance.follow_change(conn)
         events.record(conn, "cluster", "cluster", "network created", network.model_dump(), by=by)
         return True
 
@@ -42,24 +49,29 @@ def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *,
 
 def update(db: Database, name: str, changes: Mapping[str, Any], *, by: str = "") -> None:
     def work(conn: Connection) -> ClusterNetwork:
-        if changes.get("range") and not any(network.range for network, _ in records.listing(conn, name)):
+        if any(_gains_range(network, changes) for network, _ in records.listing(conn, name)):
             unknown_guests.mark_reporting(conn)
         old = _lock(conn, name)
         new = old.changed(changes)
+        second_names.require_none(conn, old, new)
         before = old.model_dump()
         changed = {field: value for field, value in new.model_dump().items() if value != before[field]}
-        if changed.keys() - {"namespaces", "filter"}:
+        changes_addresses = bool(changed.keys() - {"namespaces", "filter"})
+        if changes_addresses:
             present = list(members.of(conn, new))
+            _require_excludable(old, new, present)
             _require_kept(conn, old, new, present)
             _hold_known(conn, new, present)
         if changed:
-            UPDATE.run(conn, node_network=new.node_network, definition=new.model_dump_json())
+            UPDATE.run(conn, node_network=new.node_network, definition=new.stored())
             payload = {"name": name, "old": {field: before[field] for field in changed}, "new": changed}
             events.record(conn, "cluster", "cluster", "network updated", payload, by=by)
+        if changes_addresses:
+            reliance.follow_change(conn)
         return new
 
     network = db.unit(work)
-    if "range" in changes:
+    if changes.keys() & {"range", "second_range"}:
         _hold_late_reports(db, network)
 
 
@@ -69,6 +81,8 @@ def delete(db: Database, name: str, *, by: str = "") -> None:
         if network.range:
             _require_kept(conn, network, None, list(members.of(conn, network)))
         DELETE.run(conn, node_network=network.node_network)
+        if network.subnet:
+            reliance.follow_change(conn)
         events.record(conn, "cluster", "cluster", "network deleted", network.model_dump(), by=by)
         return network.node_network
 
@@ -83,6 +97,10 @@ def _lock(conn: Connection, name: str) -> ClusterNetwork:
     if network is None or network.name != name:
         raise NoSuch("network")
     return network
+
+
+def _gains_range(network: ClusterNetwork, changes: Mapping[str, Any]) -> bool:
+    return any(changes.get(field) and not getattr(network, field) for field in ("range", "second_range"))
 
 
 def _require_distinct(new: ClusterNetwork, others: Sequence[ClusterNetwork]) -> None:
@@ -100,6 +118,25 @@ def _require_distinct(new: ClusterNetwork, others: Sequence[ClusterNetwork]) -> 
         raise Conflict(f"a cluster can have at most {records.RECORDS_MAX} networks")
 
 
+def _require_excludable(old: ClusterNetwork | None, new: ClusterNetwork, present: Sequence[Member]) -> None:
+    """The admin may name an address that is excluded already. A reported address may be a lease of an excluded pool."""
+    in_use = [
+        f"{address} of {member.namespace}/{member.name}"
+        for member in present
+        for address in member.assigned
+        if new.excludes(address) and not (old and old.excludes(address))
+    ]
+    if in_use:
+        problem = f"network {new.name} cannot exclude addresses that are in use: {_first_of(in_use)}"
+        remedy = "leave them out of the exclusion, or take these instances off the network"
+        raise Conflict(f"{problem}; {remedy}", state="in_use", addresses=len(in_use))
+
+
+def _first_of(entries: Sequence[str]) -> str:
+    more = f" and {len(entries) - NAMED_MAX} more" if len(entries) > NAMED_MAX else ""
+    return ", ".join(entries[:NAMED_MAX]) + more
+
+
 def _require_kept(conn: Connection, old: ClusterNetwork, new: ClusterNetwork | None, present: Sequence[Member]) -> None:
     """Refuse to give up addresses of guests that have joined the range. Without a range, forget the reported ones."""
     outside = [
@@ -111,8 +148,7 @@ def _require_kept(conn: Connection, old: ClusterNetwork, new: ClusterNetwork | N
     ]
     if outside:
         subject = "addresses" if new is None else "addresses that it would no longer hand out"
-        more = f" and {len(outside) - NAMED_MAX} more" if len(outside) > NAMED_MAX else ""
-        problem = f"network {old.name} has {subject} in use: {', '.join(outside[:NAMED_MAX])}{more}"
+        problem = f"network {old.name} has {subject} in use: {_first_of(outside)}"
         remedy = "delete these instances, or take them off the network"
         raise Conflict(f"{problem}; {remedy}", state="in_use", addresses=len(outside))
     if old.range and not (new and new.range):
@@ -122,7 +158,7 @@ def _require_kept(conn: Connection, old: ClusterNetwork, new: ClusterNetwork | N
 
 def _keeps(old: ClusterNetwork, new: ClusterNetwork | None, address: str) -> bool:
     """A guest may become the DNS server. As the gateway, its filter would drop all that it forwards."""
-    return new is not None and new.has_in_range(address) and (address != new.gateway or address == old.gateway)
+    return new is not None and new.has_in_range(address) and (address not in new.gateways or address in old.gateways)
 
 
 def _hold_known(conn: Connection, network: ClusterNetwork, present: Sequence[Member]) -> None:

@@ -6,7 +6,9 @@
 | the worker changes it   | the new networks | the new ones     | the addresses of both   |
 | the worker confirms     | the new networks | the new ones     | only the new addresses  |
 
-A start takes the last two steps first, so a guest never boots on a network that it has left.
+A start takes the last two steps first, so a guest never boots on a network that it has left. An old copy of the domain
+on another node keeps the old addresses for longer (`old_copies.py`). `former_addresses.py` covers an interface that
+stays, and gets another address.
 """
 
 import json
@@ -17,19 +19,20 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
-from fleet.ledger.networks import allocation, records
+from fleet.ledger.networks import addresses, allocation, former_addresses, old_copies, records, reliance
+from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Role
 from fleet.ledger.nodes import node_rows
-from fleet.ledger.records import addresses, instances, operations
-from fleet.ledger.records.addresses import EVERY_NETWORK, Address
+from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.cluster_network import Networks
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
+from fleet.model.inheritance import with_named
 from fleet.model.input_errors import invalid
-from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, with_filters, with_networks
-from fleet.model.interfaces import interfaces_of
+from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, named_anew, with_filters, with_networks
+from fleet.model.interfaces import held_addresses, interfaces_of
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.network_access import may_join, not_open, reported_network
+from fleet.model.network_access import bypasses, may_join, not_open, reported_network, second_name
 from fleet.model.node import Offer
 from fleet.model.rate_limits import require_enforceable
 from fleet.model.request import parse_stored_request
@@ -37,7 +40,11 @@ from fleet.model.stored_request import StoredRequest, only_fields, without_field
 from fleet.names import qualified
 
 WORKER = Sql("SELECT worker FROM nodes WHERE id = :node_id")
-HELD = Sql("SELECT network, address FROM instance_addresses WHERE instance_uuid = :uuid")
+HELD = Sql(f"""
+    SELECT network, address FROM instance_addresses WHERE instance_uuid = :uuid
+    UNION SELECT network, address FROM shared_addresses
+    WHERE instance_uuid = :uuid AND role IN ('{Role.DUPLICATE}', '{Role.REPORTED}')
+""")
 
 
 def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) -> StoredRequest:
@@ -46,26 +53,35 @@ def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) ->
     offer = Offer.reported(worker)
     before = parse_stored_request(instance.request)
     present = before.networks or [reported_network(instance.guest) or offer.default_network]
-    aliases = {network.name: name for name, network in records.load(conn).items() if network.name not in present}
+    recorded = records.load(conn)
+    aliases = {network.name: name for name, network in recorded.items() if network.name not in present}
     wanted = given.resolved(aliases)
     request = with_networks(before, present, wanted)
     joined = [name for name in request.networks if name not in present]
-    locked = allocation.LOCK.all(conn, names=[*joined, *wanted.floating_addresses])
+    locked = allocation.LOCK.all(conn, names=[*joined, *wanted.floating_addresses, *wanted.fixed_addresses])
     networks = {row["node_network"]: records.parsed(row["definition"]) for row in locked}
     for name in joined:
+        as_given = given.networks[wanted.networks.index(name)]  # which VLAN another tenant has is hidden
         if not may_join(networks, instance.namespace, name, offer.closed_networks):
-            as_given = given.networks[wanted.networks.index(name)]  # which VLAN another tenant has is hidden
             raise not_open(instance.namespace, as_given)
+        if bypasses(recorded, instance.namespace, name, offer):
+            raise second_name(as_given)
     if joined:
         _require_confirmed(conn, instance, joined)
         request = allocation.join(conn, instance.uuid, instance.namespace, request, joined)
-    request = with_filters(request, wanted)
+    interfaces = dict(request.interfaces)
+    for name in networks.keys() & named_anew(before, present, wanted):
+        interfaces[name] = with_named(interfaces[name], wanted.fixed_addresses[name], networks[name])
+    request = with_filters(request.model_copy(update={"interfaces": interfaces}), wanted)
     after = without_fields(instance.request, STORED_FIELDS)
     after |= only_fields(request.stored(), STORED_FIELDS)
     if worker and after != instance.request:
         _require_able(worker, instance, after, joined)
-    _reserve_named(conn, instance.uuid, after, joined)
-    _require_spare(conn, instance, wanted.floating_addresses, networks)
+    _reserve_named(conn, instance, after, joined)
+    former_addresses.hold(conn, instance.uuid, instance.request, after)
+    _reserve_floating(conn, instance, wanted.floating_addresses, networks)
+    reliance.hold(conn, instance.uuid, after)
+    reliance.hold_replaced(conn, instance.uuid, instance.request, after)
     return only_fields(after, STORED_FIELDS)
 
 
@@ -77,11 +93,15 @@ def require_changeable(conn: Connection, instance: InstanceView, after: StoredRe
         raise Conflict("fleet does not manage the interfaces of an adopted guest", state=state)
     if charges != 1:
         raise Conflict("the instance is being moved, or has no node; change its interfaces later", state=state)
-    if "interfaces" in before and before.get("networks") == after.get("networks"):
-        return  # its seed stays
+    keeps_addresses = held_addresses(before) == held_addresses(after)
+    if "interfaces" in before and before.get("networks") == after.get("networks") and keeps_addresses:
+        return  # its devices and addresses stay, and its seed follows at its next start
     if state != InstanceState.STOPPED or instance.rescue is not None:
         stop = f"fleet instance stop {qualified(instance.namespace, instance.name)} --wait"
-        raise Conflict(f"only a stopped guest can change its networks, or get its first filter: {stop}", state=state)
+        problem = (
+            "only a stopped guest can change its networks or addresses, or get its first filter or change of servers"
+        )
+        raise Conflict(f"{problem}: {stop}", state=state)
     for operation in operations.unfinished(conn, instance.uuid):
         problem = f"the instance has an unfinished {operation.kind}; change its networks when that has ended"
         raise Conflict(problem, state=state, operation=operation.uuid)
@@ -92,16 +112,24 @@ def require_changeable(conn: Connection, instance: InstanceView, after: StoredRe
 
 def free_left(db: Database, instance: InstanceView) -> None:
     """Its node has confirmed that the domain has the interfaces of this request."""
+    uuid = instance.uuid
 
     def work(conn: Connection) -> None:
         assert instance.node_id is not None
         node_rows.lock(conn, instance.node_id)  # keeps out the next update
         present = instances.get(conn, instance.uuid)
-        if present is not None and (present.node_id, present.revision) == (instance.node_id, instance.revision):
-            for address in _left(conn, present):
-                addresses.DELETE.run(conn, address._asdict(), uuid=instance.uuid)
+        if present is None or (present.node_id, present.revision) != (instance.node_id, instance.revision):
+            return
+        left = _left(conn, present)
+        if old_copies.may_run(conn, uuid):
+            old_copies.take_over(conn, uuid, left)
+        else:
+            for address, role in reliance.outdated(conn, uuid, present.request, is_off=present.is_off):
+                addresses.unshare(conn, uuid, address, role)
+        for address in left:
+            addresses.release(conn, uuid, address)
 
-    if _left(db, instance):
+    if _left(db, instance) or reliance.outdated(db, uuid, instance.request, is_off=instance.is_off):
         db.unit(work)
 
 
@@ -138,24 +166,22 @@ def _require_able(
     require_enforceable(after, worker)
 
 
-def _reserve_named(conn: Connection, uuid: str, request: StoredRequest, joined: Sequence[str]) -> None:
+def _reserve_named(conn: Connection, instance: InstanceView, request: StoredRequest, joined: Sequence[str]) -> None:
+    uuid = instance.uuid
     macs = {interface.network: interface.mac for interface in interfaces_of(uuid, request)}
     if len(set(macs.values())) < len(macs):
         raise invalid("fixed_addresses", "names a MAC address that another interface of the instance has")
-    named = {address for address in addresses.named_in(request) if address.network in joined}
+    named = addresses.named_in(request) - addresses.named_in(instance.request)
     addresses.reserve(conn, uuid, named | {Address(EVERY_NETWORK, macs[name]) for name in joined})
 
 
-def _require_spare(
+def _reserve_floating(
     conn: Connection, instance: InstanceView, floating: Mapping[str, Sequence[str]], networks: Networks
 ) -> None:
-    """Several guests share a floating address, so it has no holder."""
     for name, listed in floating.items():
         earlier = instance.request.get("interfaces", {}).get(name, {}).get("floating", ())
         for address in sorted(set(listed).difference(earlier)):
             if name in networks and networks[name].hands_out(address):
                 problem = f"{address} is in the range of network {networks[name].name}; choose one outside it"
                 raise invalid("floating_addresses", problem)
-            holder = addresses.holder(conn, Address(name, address))
-            if holder is not None and holder.uuid != instance.uuid:
-                addresses.require_free(conn, [Address(name, address)])
+            addresses.reserve_floating(conn, instance.uuid, Address(name, address))

@@ -1,7 +1,7 @@
 """The interfaces on a node network, and the addresses that unfiltered guests are known to use there."""
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
@@ -10,14 +10,14 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql
-from fleet.ledger.networks import records
-from fleet.ledger.records import addresses
-from fleet.ledger.records.addresses import Address
-from fleet.ledger.records.instance_states import SHOWN_STATE
+from fleet.ledger.networks import addresses, records
+from fleet.ledger.networks.addresses import Address, Role
+from fleet.ledger.records.instance_queries.instance_states import SHOWN_STATE
 from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.fixed_addresses import ADDRESSES_MAX, without_prefix
 from fleet.model.guest_address import valid_addresses
 from fleet.model.interfaces import Interface, interfaces_of
+from fleet.model.lifecycle import InstanceState
 from fleet.model.node import Offer
 
 ROWS_PER_READ: Final = 1000
@@ -47,7 +47,11 @@ OFFERS = Sql("""
         JSON_EXTRACT(worker, '$.absent_default') AS absent_default
     FROM nodes WHERE worker IS NOT NULL [AND id = :node_id]
 """)
-HELD = Sql("SELECT address FROM instance_addresses WHERE network = :network AND instance_uuid = :uuid")
+HELD = Sql(f"""
+    SELECT address FROM instance_addresses WHERE network = :network AND instance_uuid = :uuid
+    UNION SELECT address FROM shared_addresses
+    WHERE network = :network AND instance_uuid = :uuid AND role = '{Role.REPORTED}'
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,13 +87,17 @@ def of(source: Source, network: ClusterNetwork, namespace: str | None = None, af
 
 
 def hold_known(conn: Connection, network: ClusterNetwork, member: Member) -> None:
-    """Keep the member's addresses from other guests. If another instance has one, it is not handed out either."""
+    """Keep the member's addresses from other guests. An address that another instance has is shared with it."""
     for text in sorted(member.addresses):
         address = Address(network.node_network, text)
         rival = addresses.take(conn, member.instance_uuid, address)
-        if rival is not None and _has_let_go(conn, network, rival.uuid, text):
+        if rival is None:
+            continue
+        if _has_let_go(conn, network, rival.uuid, text):
             addresses.DELETE.run(conn, address._asdict(), uuid=rival.uuid)
-            addresses.take(conn, member.instance_uuid, address)
+        addresses.hold(
+            conn, member.instance_uuid, address, Role.DUPLICATE if text in member.assigned else Role.REPORTED
+        )
 
 
 def _has_let_go(conn: Connection, network: ClusterNetwork, uuid: str, address: str) -> bool:
@@ -112,10 +120,9 @@ def follow_report(db: Database, uuid: str, node_id: int) -> None:
 
     def work(conn: Connection) -> None:
         for name, member in reporting.items():
-            held = HELD.scalars(conn, network=name, uuid=uuid)
+            held = _held(conn, name, uuid)
             if ONE.first(conn, uuid=uuid, node_id=node_id) == row:  # or else it may just have got one of these
-                for address in sorted(set(held).difference(member.addresses)):
-                    addresses.DELETE.run(conn, network=name, address=address, uuid=uuid)
+                _release(conn, name, uuid, held.difference(member.addresses))
             hold_known(conn, networks[name], member)
 
     if reporting:
@@ -123,9 +130,20 @@ def follow_report(db: Database, uuid: str, node_id: int) -> None:
 
 
 def release_reported(conn: Connection, network: ClusterNetwork, member: Member) -> None:
-    where = {"network": network.node_network, "uuid": member.instance_uuid}
-    for address in set(HELD.scalars(conn, **where)).difference(member.assigned):
-        addresses.DELETE.run(conn, where, address=address)
+    """A later range finds the addresses in the guest's report again. A guest on a lost node has no report any more."""
+    if member.state not in {InstanceState.LOST, InstanceState.DELETED}:
+        held = _held(conn, network.node_network, member.instance_uuid)
+        _release(conn, network.node_network, member.instance_uuid, held.difference(member.assigned))
+
+
+def _held(conn: Connection, network: str, uuid: str) -> set[str]:
+    return set(HELD.scalars(conn, network=network, uuid=uuid))
+
+
+def _release(conn: Connection, network: str, uuid: str, texts: Iterable[str]) -> None:
+    for text in sorted(texts):
+        addresses.DELETE.run(conn, network=network, address=text, uuid=uuid)
+        addresses.unshare(conn, uuid, Address(network, text), Role.REPORTED)
 
 
 def _defaults(source: Source, node_id: int | None = None) -> dict[int, str]:

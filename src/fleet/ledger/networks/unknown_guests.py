@@ -32,7 +32,7 @@ DIFFERING = Sql("""
 KNOWN = Sql("SELECT COUNT(*) FROM instances WHERE uuid IN :uuids")
 
 
-def after_restore(db: Database) -> None:
+def after_backup(db: Database) -> None:
     if any(network.range for network in records.load(db).values()):
         db.unit(MARK_ALL.run)
 

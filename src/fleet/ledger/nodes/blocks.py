@@ -26,9 +26,10 @@ RECORD = Sql("""
     VALUES (:name, :identity, :pools, :addresses, 'none', '[]', '')
     {or_update} identity = :identity, pools = :pools, addresses = :addresses, revision = revision + 1
 """)
+# After the clock has stepped back, the last sample of a dead node would otherwise count as its return.
 REQUEST = Sql("""
-    UPDATE node_blocks SET state = 'pending', reason = '', request_id = :request_id, requested_at = {now},
-        revision = revision + 1
+    UPDATE node_blocks SET state = 'pending', reason = '', request_id = :request_id,
+        requested_at = {greatest}({now}, :sample_at), revision = revision + 1
     WHERE name = :name AND request_id <> :request_id
 """)
 UPDATE = Sql("""
@@ -97,7 +98,8 @@ def request(db: Database, node: str, request_id: str, by: str) -> None:
         return
 
     def write(conn: Connection) -> None:
-        if REQUEST.run(conn, name=node, request_id=request_id).rowcount and block.state is not BlockState.PENDING:
+        written = REQUEST.run(conn, name=node, request_id=request_id, sample_at=block.sample_at or 0)
+        if written.rowcount and block.state is not BlockState.PENDING:
             _record_event(conn, block, BlockState.PENDING, "", by)
 
     db.unit(write)

@@ -10,13 +10,14 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import node_rows, samples
-from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import ROOT_POOL
+from fleet.ledger.records.task_state import tasks
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import Task, TaskState
+from fleet.model.task_params import DrainDetails, DrainParams
 
 # The largest instances come first, while the destinations still have the most room.
 RESIDENTS = Sql(f"""
@@ -85,7 +86,7 @@ def residents(source: Source, node_id: int) -> list[NodeResident]:
 
 def movable(source: Source, node_id: int, task: Task) -> list[NodeResident]:
     """Return the residents that a drain may move. That of a maintenance leaves the unmovable ones alone."""
-    staying = set(task.details.get("staying", ()))
+    staying = set(DrainDetails.of(task.details).staying or ())
     return [resident for resident in residents(source, node_id) if resident.uuid not in staying]
 
 
@@ -110,7 +111,8 @@ def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Lin
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     was_enabled = lock_node(conn, task.node)[1] == Scheduling.ENABLED
     samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by, is_in_wave=task.is_in_wave)
-    return tasks.insert(conn, replace(task, params={**task.params, "was_enabled": was_enabled}), deadline_seconds)
+    params = replace(DrainParams.of(task.params), was_enabled=was_enabled)
+    return tasks.insert(conn, replace(task, params=params.stored()), deadline_seconds)
 
 
 def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
@@ -121,7 +123,7 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
     ):
         return False
     if scheduling == Scheduling.DRAINING:
-        reopens = state is TaskState.CANCELLED and task.params["was_enabled"]
+        reopens = state is TaskState.CANCELLED and DrainParams.of(task.params).was_enabled
         next_scheduling = Scheduling.ENABLED if reopens else Scheduling.CORDONED
         samples.write_scheduling(conn, task.node, next_scheduling, by or "", is_in_wave=task.is_in_wave)
     return True

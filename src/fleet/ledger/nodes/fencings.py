@@ -6,13 +6,15 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Source, Sql, from_row
-from fleet.ledger.nodes import cordons, maintenance_nodes
-from fleet.ledger.records import events, tasks
-from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState
-from fleet.model.task import DEADLINE_SECONDS, Task
+from fleet.ledger.nodes import cordons, fencing_order, maintenance_nodes, returns
+from fleet.ledger.records import events
+from fleet.ledger.records.task_state import tasks
+from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState, Power
+from fleet.model.task import DEADLINE_SECONDS, Task, TaskKind, TaskState
 
 OPEN_MAX: Final = 1000
 NOT_PICKED_UP: Final = f"no reconciler began it within {PICK_UP_SECONDS} s; does sf-reconciler run?"
+SUPERSEDED: Final = "the node is off now, and a new evacuation takes over"
 _LEVELS: Final = {FencingState.FAILED: "error", FencingState.INTERRUPTED: "error", FencingState.CANCELLED: "warning"}
 
 _IS_LATE = f"state = 'requested' AND created_at <= {{now}} - {PICK_UP_SECONDS} * 1000000"
@@ -33,15 +35,16 @@ IN_OUTAGES = Sql("""
     WHERE n.state = 'missing' AND f.state IN ('done', 'failed') ORDER BY f.finished_at
 """)
 INSERT = Sql("""
-    INSERT INTO fencings (id, node, action, state, requested_by, reason, outage_at, created_at)
-    VALUES (:id, :node, :action, :state, :by, '', :outage_at, {now})
+    INSERT INTO fencings (id, node, action, state, requested_by, reason, outage_at, power_before, created_at)
+    VALUES (:id, :node, :action, :state, :by, '', :outage_at, :power_before, {now})
 """)
 BEGIN = Sql(f"""
     UPDATE fencings SET state = 'running' WHERE id = :id AND state IN ('requested', 'running') AND NOT ({_IS_LATE})
 """)
+NOTE_POWER = Sql("UPDATE fencings SET power_before = :power WHERE id = :id AND power_before IS NULL")
 FINISH = Sql("""
     UPDATE fencings SET action = :action, state = :state, reason = :reason, power = :power, task_id = :task_id,
-        finished_at = {now}
+        finished_at = {greatest}({now}, :earliest_us)
     WHERE id = :id AND state IN ('requested', 'running')
 """)
 # The failure of a node that is not missing is shown for a while, so that an alert can see it.
@@ -66,10 +69,17 @@ def insert(conn: Connection, fencing: Fencing, outage_at: int | None = None) -> 
     stored = GET.load(Fencing, conn, id=fencing.id) or SAME.load(Fencing, conn, **asdict(fencing))
     if stored:
         return stored[0]
+    if fencing.action is FenceAction.OFF and not fencing.automatic:
+        returns.end(conn, fencing.node, "an operator has fenced the node", fencing.by)
     INSERT.run(conn, asdict(fencing), outage_at=outage_at)
     level = "info" if fencing.action is FenceAction.CHECK else "warning"
     events.record(conn, "node", fencing.node, "fencing requested", _payload(fencing), level, by=fencing.by)
     return GET.load(Fencing, conn, id=fencing.id)[0]
+
+
+def insert_ended(conn: Connection, ended: Fencing, outage_at: int) -> None:
+    insert(conn, replace(ended, state=FencingState.RUNNING), outage_at)
+    finish(conn, ended)
 
 
 def begin(conn: Connection, fencing: Fencing) -> bool:
@@ -77,17 +87,30 @@ def begin(conn: Connection, fencing: Fencing) -> bool:
     return BEGIN.run(conn, id=fencing.id).rowcount == 1
 
 
+def note_power_before(conn: Connection, fencing: Fencing, power: Power) -> None:
+    NOTE_POWER.run(conn, id=fencing.id, power=power)
+
+
 def finish(conn: Connection, ended: Fencing) -> None:
-    if FINISH.run(conn, asdict(ended), reason=ended.reason[: tasks.TEXT_MAX]).rowcount:
+    earliest_us = fencing_order.earliest_end_us(conn, ended.node)
+    if FINISH.run(conn, asdict(ended), reason=ended.reason[: tasks.TEXT_MAX], earliest_us=earliest_us).rowcount:
         result = {"state": str(ended.state), "reason": ended.reason, "power": ended.power, "task": ended.task_id}
         level = _LEVELS.get(ended.state, "info")
         events.record(conn, "node", ended.node, "fencing ended", {**_payload(ended), **result}, level, by=ended.by)
 
 
-def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task) -> None:
-    """Use one transaction, so that no automatic fencing is done without its evacuation."""
+def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task, returns_from: int | None = None) -> None:
+    """Use one transaction, so that no automatic fencing is done without its evacuation.
+
+    With `returns_from`, the last sample before the outage, the node's automatic return begins too.
+    """
     cordons.cordon_automatically(conn, ended.node)
     finish(conn, replace(ended, task_id=evacuation.id))
+    if returns_from is not None:
+        returns.begin(conn, ended.node, returns_from, has_cut_power=ended.action is FenceAction.OFF)
+    earlier = tasks.running(conn, TaskKind.EVACUATE, ended.node)
+    if earlier and earlier.is_blocked_only and not evacuation.is_blocked_only:
+        tasks.finish(conn, earlier, TaskState.CANCELLED, SUPERSEDED, by="")
     tasks.insert(conn, evacuation, DEADLINE_SECONDS)
     maintenance_nodes.KEEP_CORDONED.run(conn, node=ended.node)  # else its wave would open it again
 

@@ -10,12 +10,14 @@ from dataclasses import replace
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
-from fleet.ledger.nodes import drains, node_rows, samples
-from fleet.ledger.records import displaced_guests, events, maintenance_guests, tasks
+from fleet.ledger.nodes import drains, node_rows, returns, samples
+from fleet.ledger.records import events
+from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
 from fleet.model.errors import Conflict
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, PLAN_AT, RESUMED_WAVE, WAIVED, MaintenanceState, Member
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
 from fleet.model.node import Scheduling
 from fleet.model.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
+from fleet.model.task_params import DrainParams, MaintenanceParams
 
 _AS_READ = "node = :node AND task_id = :task_id AND state = :state [AND drain_id = :drain_id]"
 LIST = Sql("SELECT * FROM maintenance_nodes WHERE state IN :states ORDER BY node")
@@ -37,6 +39,10 @@ SET_WAVE = Sql("UPDATE maintenance_nodes SET wave = :wave, drain_id = :drain_id,
 SET_DRAIN = Sql(f"UPDATE maintenance_nodes SET drain_id = :new_id WHERE {_AS_READ}")
 KEEP_CORDONED = Sql("UPDATE maintenance_nodes SET reopens = 0 WHERE node = :node")
 DRAINED = Sql("SELECT node FROM maintenance_nodes WHERE task_id = :task_id AND drain_id IS NOT NULL")
+ON_DRAINED = Sql("""
+    SELECT i.uuid FROM instances i JOIN nodes n ON n.id = i.node_id JOIN maintenance_nodes m ON m.node = n.name
+    WHERE i.uuid IN :uuids AND m.drain_id IS NOT NULL
+""")
 SET_ALL = Sql("UPDATE maintenance_nodes SET state = :to, why = :why, state_at = {now} WHERE state IN :states")
 NODE_IDS = Sql("SELECT id FROM nodes WHERE name IN :names ORDER BY id")
 # One statement, so that a start which ends meanwhile is seen in one of its halves.
@@ -69,6 +75,11 @@ def in_maintenance(source: Source) -> set[str]:
 def drained(source: Source, task_id: str) -> set[str]:
     """Return the nodes that are or were in a wave."""
     return set(DRAINED.scalars(source, task_id=task_id))
+
+
+def on_drained_nodes(source: Source, uuids: Collection[str]) -> set[str]:
+    """Return those of the instances whose node is or was in a wave."""
+    return set(ON_DRAINED.scalars(source, uuids=uuids))
 
 
 def abandoned(source: Source) -> list[Member]:
@@ -111,7 +122,8 @@ def begin_wave(
     for planned in planned_drains:
         if change_state(conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING):
             drain = drains.begin(conn, replace(planned, by=task.by), DEADLINE_SECONDS)
-            SET_WAVE.run(conn, node=drain.node, wave=wave, drain_id=drain.id, reopens=drain.params["was_enabled"])
+            reopens = DrainParams.of(drain.params).was_enabled
+            SET_WAVE.run(conn, node=drain.node, wave=wave, drain_id=drain.id, reopens=reopens)
 
 
 def drain_again(conn: Connection, member: Member, ended: Task, new_id: str) -> None:
@@ -168,6 +180,8 @@ def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "
 def set_scheduling(conn: Connection, node: str, scheduling: Scheduling, by: str) -> None:
     """An operator's cordon outlasts the maintenance. Raise Conflict for an uncordon of a node that may go down."""
     samples.write_scheduling(conn, node, scheduling, by)  # under its lock, the node cannot join a wave or become ready
+    if scheduling is Scheduling.ENABLED:
+        returns.forget_failures(conn, node)
     member = get(conn, node)
     if member is None:
         return
@@ -180,7 +194,8 @@ def set_scheduling(conn: Connection, node: str, scheduling: Scheduling, by: str)
 
 def waive(conn: Connection, member: Member, uuids: Collection[str], by: str) -> None:
     """Let a node go on without these guests. A node that was left out gets another turn."""
-    tasks.patch_params(conn, member.task_id, {WAIVED: {member.node: dict.fromkeys(uuids, True)}, PLAN_AT: None})
+    patch = MaintenanceParams.patch(waived={member.node: dict.fromkeys(uuids, True)}, plan_at=None)
+    tasks.patch_params(conn, member.task_id, patch)
     if member.state is MaintenanceState.LEFT_OUT:
         change_state(conn, member, MaintenanceState.WAITING, by=by)
     else:
@@ -190,7 +205,7 @@ def waive(conn: Connection, member: Member, uuids: Collection[str], by: str) -> 
 
 
 def resume(conn: Connection, task: Task, wave: int) -> None:
-    tasks.patch_params(conn, task.id, {RESUMED_WAVE: wave, PLAN_AT: None})
+    tasks.patch_params(conn, task.id, MaintenanceParams.patch(resumed_wave=wave, plan_at=None))
     tasks.set_reason(conn, task, "")
 
 

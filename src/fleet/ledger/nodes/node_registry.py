@@ -6,7 +6,7 @@ admission checks placement rules.
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any
 
@@ -16,15 +16,20 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.capacity.gpus import NodeGpus, of_nodes
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, each, from_row
+from fleet.ledger.networks import second_names
 from fleet.ledger.nodes import cordons, node_rows, samples, supplies, supply_sums
 from fleet.ledger.nodes.abilities import stored_form
-from fleet.ledger.records import events, idempotency
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.nodes.last_samples import LastSample
+from fleet.ledger.records import events
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import InvalidRequest
 from fleet.model.figures import whole_or_none
 from fleet.model.gpu_report import backend_problem
 from fleet.model.labels import LABELS_MAX
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.node_return import ReturnState
 from fleet.model.recovery_pace import SILENCE_METRIC, missing_after_seconds
 from fleet.model.resources import Amounts, Limits
 from fleet.model.supply import Supply
@@ -49,8 +54,13 @@ UPDATE = Sql(f"UPDATE nodes SET {each('# = :#', DEFAULTS)}, updated_at = {{now}}
 # charge that is older than it is never released by the comparison of the domains.
 REVIVE = Sql("""
     UPDATE nodes SET state = 'created', scheduling = 'enabled', auto_cordoned = 0, token_hash = '', worker = NULL,
-        create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now}
+        create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now},
+        return_state = NULL, failed_at = NULL, has_failed_twice = 0
     WHERE id = :id AND state = 'deleted'
+""")
+REINSTATE = Sql("""
+    UPDATE nodes SET state = 'missing', scheduling = 'cordoned', auto_cordoned = 0, token_hash = '', updated_at = {now}
+    WHERE id = :id
 """)
 # compat(0.2.0): it leaves these rows when it removes a node.
 DELETE_SUPPLIES = Sql("DELETE FROM node_resources WHERE node_id = :id")
@@ -67,12 +77,13 @@ REPORT_WORKER = Sql("""
     UPDATE nodes SET worker = :worker, worker_since = COALESCE(worker_since, {now}), updated_at = {now} WHERE id = :id
 """)
 FAILING = Sql("SELECT id, ranks_last_until > {now} AS ranks_last FROM nodes WHERE ranks_last_until IS NOT NULL")
+PENALTY_MINUTES_MAX = 30
 # A failure during the penalty does not extend it: many creates may have been under way.
-RANK_LAST = Sql("""
-    UPDATE nodes SET ranks_last_until = {now} + 60000000 * CASE create_failures
-            WHEN 0 THEN 1 WHEN 1 THEN 2 WHEN 2 THEN 4 WHEN 3 THEN 8 WHEN 4 THEN 16 ELSE 30 END,
+RANK_LAST = Sql(f"""
+    UPDATE nodes SET ranks_last_until = {{now}} + 60000000 * CASE create_failures
+            WHEN 0 THEN 1 WHEN 1 THEN 2 WHEN 2 THEN 4 WHEN 3 THEN 8 WHEN 4 THEN 16 ELSE {PENALTY_MINUTES_MAX} END,
         create_failures = create_failures + 1
-    WHERE id = :id AND (ranks_last_until IS NULL OR ranks_last_until <= {now})
+    WHERE id = :id AND (ranks_last_until IS NULL OR ranks_last_until <= {{now}})
 """)
 COUNT_FAILURE = Sql("UPDATE nodes SET consecutive_failures = consecutive_failures + 1 WHERE id = :id")
 RESET = Sql("UPDATE nodes SET create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL WHERE id = :id")
@@ -80,6 +91,7 @@ STATUS = Sql("SELECT state, scheduling, consecutive_failures, ranks_last_until F
 _SELECT = f"""
     SELECT n.id AS node_id, n.name, {each("n.#", DEFAULTS)}, n.state, n.scheduling, n.registered_at, n.worker,
         CASE WHEN n.ranks_last_until > {{now}} THEN n.ranks_last_until END AS ranks_last_until,
+        CASE WHEN n.auto_cordoned THEN n.return_state END AS return_state,
         m.metrics, m.failed, m.sample_at, ({{now}} - m.sample_at) / 1e6 AS sample_age_seconds
 """
 _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :limit"
@@ -131,6 +143,7 @@ class NodeView:
     supplies: tuple[Supply, ...] = ()  # in a listing, the parts of each resource are added up
     worker: Mapping[str, Any] | None = None  # the worker's report on its hypervisor
     ranks_last_until_us: int | None = None
+    return_state: ReturnState | None = None
 
     def sign_of_life_seconds(self, max_age_seconds: int) -> int:
         """Return the age up to which its sample shows that it lives. Only the reconciler can judge a short silence."""
@@ -198,13 +211,40 @@ def update(
     return db.unit(work)
 
 
+def reinstate(db: Database, last: LastSample, config: ClusterConfig, *, by: str = "") -> None:
+    """List a removed node again as it last reported, but missing and cordoned. Its old token stays void."""
+    name = last.sample.node_name
+    age_seconds = max(last.sample.age_seconds, Decimal(config.node_metrics_max_age_seconds))  # or it would be active
+
+    def work(conn: Connection) -> None:
+        node_id, registered = _lock(conn, name)
+        if registered is not None:
+            return
+        REINSTATE.run(conn, id=node_id)
+        for profile, total in last.gpu_totals.items():
+            SET_POOL.run(conn, id=node_id, profile=profile, total=total)
+        payload = {"from": str(NodeState.DELETED), "to": str(NodeState.MISSING)}
+        events.record(conn, "node", name, "node state changed", payload, "warning", by=by)
+        samples.publish_in(conn, replace(last.sample, age_seconds=age_seconds), config)
+
+    db.unit(work)
+
+
 def report_worker(db: Database, name: str, abilities: Record) -> bool:
     """Store a worker's report on its hypervisor if it has changed. Return False if the node is not registered."""
     worker = json.dumps(stored_form(abilities), sort_keys=True)
     row = WORKER.first(db, name=name)
-    if row is not None and json.loads(row["worker"] or "null") != json.loads(worker):
-        db.unit(lambda conn: REPORT_WORKER.run(conn, row, worker=worker))
-    return row is not None
+    if row is None:
+        return False
+    before = json.loads(row["worker"] or "null")
+
+    def work(conn: Connection) -> None:
+        REPORT_WORKER.run(conn, row, worker=worker)
+        second_names.announce(conn, name, before or {}, abilities)
+
+    if before != json.loads(worker):
+        db.unit(work)
+    return True
 
 
 def failing(db: Database) -> dict[int, bool]:

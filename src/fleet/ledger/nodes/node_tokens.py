@@ -7,8 +7,9 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
-from fleet.ledger.records import events, idempotency
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records import events
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.requests.idempotency import Keyed
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
 READ = FreshSelect(f"SELECT token_hash, id {_FROM}")

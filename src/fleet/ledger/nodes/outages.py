@@ -8,34 +8,48 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, from_row, to_json
-from fleet.ledger.nodes import cordons, fencings, maintenance_nodes, samples
-from fleet.ledger.records import events, tasks
-from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, Outage
+from fleet.ledger.nodes import cordons, fencing_order, fencings, maintenance_nodes, samples
+from fleet.ledger.records import events
+from fleet.ledger.records.task_state import tasks
+from fleet.model.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, Outage
 from fleet.model.fencing import Fencing
-from fleet.model.task import MoveState, TaskKind
+from fleet.model.task import MoveState, Task, TaskKind
 
 REFUSED: Final = "automatic fencing refused"
 
 # Whether the task `t` has evacuated the node `n` since the last sample in its capacity row `c`.
-EVACUATES_IN_OUTAGE: Final = "t.kind = 'evacuate' AND t.node = n.name AND t.created_at > c.sample_at"
+EVACUATES_IN_OUTAGE: Final = f"""
+    t.kind = 'evacuate' AND t.node = n.name AND t.created_at > c.sample_at AND NOT ({tasks.IS_OF_BROKEN_HOST})
+"""
 WORKER_COLUMNS: Final = """
     n.worker IS NULL AND n.backend = 'simulated' AS is_simulated,
     JSON_EXTRACT(n.worker, '$.announces_stop') AS announces_stop
 """
+# The repetitions of a fencing that keeps failing must not use up the limit for good. Nor does the limit concern a
+# host that was off already.
 _ATTEMPTS = """
     FROM fencings f WHERE f.requested_by = '' AND f.action <> 'check' AND f.state <> 'cancelled'
-        AND f.created_at > {now} - 3600 * 1000000
+        AND f.created_at > {now} - 3600 * 1000000 AND COALESCE(f.power_before, '') <> 'off'
+        AND (f.state = 'done' OR NOT EXISTS (SELECT 1 FROM fencings earlier
+            WHERE earlier.node = f.node AND earlier.outage_at = f.outage_at AND earlier.state = 'failed'
+                AND earlier.created_at <= {now} - 3600 * 1000000))
 """
+# The host of such an evacuation may be on, and keeps its guests outside Ceph. A replica can wait in it for ever.
+_HAS_ONLY_BLOCKED = """(t.state IN ('done', 'failed') OR (t.state = 'running' AND t.created_at < {now} - 600 * 1000000))
+    AND EXISTS (SELECT 1 FROM fencings f WHERE f.id = t.id AND f.action = 'block')"""
 _OUTAGE = "COALESCE(f.outage_at, f.id)"  # compat(0.2.0): its fencings name no outage
 MISSING = Sql(f"""
     SELECT n.id AS node_id, n.name, {cordons.CHOSEN_SCHEDULING}, n.fence_refusals, c.sample_at, {{now}} AS read_at,
         COALESCE(n.stopped_at >= c.sample_at, 0) AS has_announced_stop,
+        COALESCE(n.shutdown_at >= c.sample_at, 0) AS has_announced_shutdown, c.used_instances > 0 AS has_instances,
+        CASE WHEN n.fence_refusal_outage_at = c.sample_at THEN n.fence_refusal END AS refusal,
         COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS}, {samples.SILENCE_METRIC},
         EXISTS (SELECT 1 FROM operations o
             WHERE o.node_id = n.id AND o.state = 'running' AND o.lease_expires_at > {{now}}) AS holds_lease,
         (SELECT COUNT(DISTINCT {_OUTAGE}) {_ATTEMPTS} AND f.node = n.name AND f.created_at > c.sample_at)
             AS own_attempts,
-        EXISTS (SELECT 1 FROM tasks t WHERE {EVACUATES_IN_OUTAGE}) AS is_evacuated
+        EXISTS (SELECT 1 FROM tasks t WHERE {EVACUATES_IN_OUTAGE} AND {_HAS_ONLY_BLOCKED}) AS is_blocked,
+        EXISTS (SELECT 1 FROM tasks t WHERE {EVACUATES_IN_OUTAGE} AND NOT ({_HAS_ONLY_BLOCKED})) AS is_evacuated
     FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id
     WHERE n.state = 'missing' ORDER BY c.sample_at, n.name
 """)
@@ -47,9 +61,15 @@ CLUSTER = Sql(f"""
 """)
 MISSING_AMONG = Sql("SELECT name FROM nodes WHERE name IN :names AND state = 'missing'")
 EVACUATING = Sql("SELECT node FROM tasks WHERE state = 'running' AND kind = 'evacuate' ORDER BY node")
-HEARD = Sql("UPDATE nodes SET heard_at = {now} WHERE name = :name AND worker IS NOT NULL")
 KEEP_REFUSALS = Sql("UPDATE nodes SET fence_refusals = :refusals WHERE id = :node_id")
+SET_CURRENT_REFUSAL = Sql("""
+    UPDATE nodes SET fence_refusal = :reason, fence_refusal_outage_at = :sample_at WHERE id = :node_id
+""")
+ANNOUNCE_SHUTDOWN = Sql("UPDATE nodes SET stopped_at = {now}, shutdown_at = {now} WHERE name = :name")
 ANNOUNCE_STOP = Sql("UPDATE nodes SET stopped_at = {now} WHERE name = :name")
+END_SHUTDOWN = Sql("""
+    UPDATE nodes SET stopped_at = NULL, shutdown_at = NULL WHERE id = :id AND shutdown_at >= stopped_at
+""")
 
 
 def read(db: Database, own_fencing_id: str = "") -> ClusterFacts:
@@ -61,17 +81,24 @@ def read(db: Database, own_fencing_id: str = "") -> ClusterFacts:
     unexpected = [row for row in missing if not row["is_evacuated"] and row["name"] not in in_maintenance]
     outages = [_outage(row, results.get(row["name"], [])) for row in unexpected]
     nodes = cluster["nodes"] - (len(missing) - len(outages))
-    being_evacuated = _being_evacuated(db) if outages else None
+    being_evacuated = _being_evacuated(db, {row["name"] for row in missing}) if outages else None
     return from_row(ClusterFacts, cluster, outages=outages, nodes=nodes, being_evacuated=being_evacuated)
 
 
-def _being_evacuated(db: Database) -> str | None:
-    """An evacuation whose last guests wait for room can take hours, and must not hold up the next one."""
+def _being_evacuated(db: Database, missing: Collection[str]) -> str | None:
     for node in EVACUATING.scalars(db):
         task = tasks.running(db, TaskKind.EVACUATE, node)
-        if task and (task.having(MoveState.PLANNED, MoveState.MOVING) or not task.having(MoveState.WAITING)):
+        if task and _makes_progress(task, missing):
             return task.node
     return None
+
+
+def _makes_progress(evacuation: Task, missing: Collection[str]) -> bool:
+    """A wait for room or for a disk can take hours. A move to a dead node ends only with the fencing of that node."""
+    moving = evacuation.having(MoveState.MOVING)
+    if moving:
+        return any(not move.disk_wait and move.destination not in missing for move in moving)
+    return bool(evacuation.having(MoveState.PLANNED)) or not evacuation.having(MoveState.WAITING)
 
 
 def _outage(row: Record, results: list[Fencing]) -> Outage:
@@ -99,7 +126,7 @@ def missing_among(db: Database, names: Collection[str]) -> set[str]:
 
 
 def record_sign_of_life(db: Database, name: str) -> None:
-    db.unit(lambda conn: HEARD.run(conn, name=name))
+    db.unit(lambda conn: fencing_order.record_sign_of_life(conn, name))
 
 
 def record_refusal(conn: Connection, outage: Outage, refusal: FenceRefusal) -> None:
@@ -107,6 +134,20 @@ def record_refusal(conn: Connection, outage: Outage, refusal: FenceRefusal) -> N
     KEEP_REFUSALS.run(conn, node_id=outage.node_id, refusals=to_json(refusals))
     payload = {"reason": str(refusal.reason), "detail": refusal.detail}
     events.record(conn, "node", outage.name, REFUSED, payload, "warning")
+
+
+def set_current_refusal(conn: Connection, outage: Outage, reason: FenceReason | None) -> None:
+    SET_CURRENT_REFUSAL.run(conn, node_id=outage.node_id, sample_at=outage.sample_at, reason=reason)
+
+
+def announce_shutdown(db: Database, name: str) -> None:
+    """The node's next sample ends the effect."""
+    db.unit(lambda conn: ANNOUNCE_SHUTDOWN.run(conn, name=name))
+
+
+def end_shutdown(db: Database, node_id: int) -> None:
+    """The host has booted again. A stop that its daemons have announced since the shutdown still counts."""
+    db.unit(lambda conn: END_SHUTDOWN.run(conn, id=node_id))
 
 
 def announce_stop(db: Database, name: str) -> None:

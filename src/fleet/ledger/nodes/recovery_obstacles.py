@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
 from fleet.ledger.nodes import cordons, outages
-from fleet.ledger.records import cluster_config, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.control_plane import cluster_config, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.fence_conditions import FenceReason, FenceRefusal
 from fleet.model.node import Scheduling
 

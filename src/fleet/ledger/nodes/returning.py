@@ -16,11 +16,20 @@ AWAITS_COMPARISON = f"""(n.backend NOT IN ({_WITHOUT_WORKER})
     AND EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND {IS_UNACCOUNTED}))"""
 
 AWAITS = Sql(f"SELECT 1 FROM nodes n WHERE n.id = :node_id AND {AWAITS_COMPARISON}")
+UNACCOUNTED = Sql(f"""
+    SELECT i.uuid FROM instances i WHERE i.node_id = :node_id AND {IS_UNACCOUNTED}
+    ORDER BY i.memory_mb DESC, i.cpus DESC, i.name, i.uuid
+""")
 # Only a node that has waited is in state `created` although it has a sample.
 READY = Sql(f"""
     SELECT n.name, m.is_hypervisor FROM nodes n JOIN node_metrics m ON m.node_id = n.id
     WHERE n.state = 'created' AND NOT {AWAITS_COMPARISON}
 """)
+
+
+def unaccounted(source: Source, node_id: int) -> list[str]:
+    """Return the uuids of the node's lost instances without a charge, the largest first."""
+    return UNACCOUNTED.scalars(source, node_id=node_id)
 
 
 def awaits_comparison(source: Source, node_id: int) -> bool:

@@ -16,9 +16,12 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
+from fleet.ledger.networks import second_names
 from fleet.ledger.nodes import (
     blocks,
+    fencing_order,
     gpu_refresh,
+    last_samples,
     loads,
     node_rows,
     offered_hardware,
@@ -35,7 +38,15 @@ from fleet.model.figures import measured_of, real_or_none, whole_or_none
 from fleet.model.labels import is_label
 from fleet.model.node import LEGAL_STATES, NodeState
 from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import GOOD_PROBES_TO_RECOVER, HARDWARE_PROBLEMS, SampleIn, hardware_problems, storage_problem
+from fleet.model.sample import (
+    GOOD_PROBES_TO_RECOVER,
+    HARDWARE_PROBLEMS,
+    NETWORK_PROBLEM,
+    SampleIn,
+    hardware_problems,
+    network_problem,
+    storage_problem,
+)
 from fleet.model.supply import Declarer, Supply
 from fleet.telemetry import get_logger
 
@@ -60,11 +71,22 @@ _HAS_DECLARED = f"""
 LOCK_WITH_SAMPLE = WideSelect(  # the subqueries lock nothing
     _NODE,
     "FROM nodes WHERE name = :name {for_update}",
-    [*_LAST_SAMPLE, _HAS_DECLARED, *offered_hardware.COLUMNS, offered_pools.COLUMN],
+    [
+        *_LAST_SAMPLE,
+        _HAS_DECLARED,
+        *offered_hardware.COLUMNS,
+        offered_pools.COLUMN,
+        second_names.COLUMN,
+        fencing_order.HAS_FENCING_AHEAD,
+    ],
 )
-SET_NODE = Sql("UPDATE nodes SET state = :state, good_probes = :good_probes, updated_at = {now} WHERE id = :node_id")
+SET_NODE = Sql("""
+    UPDATE nodes SET state = :state, good_probes = :good_probes, healthy_since = NULL, updated_at = {now}
+    WHERE id = :node_id
+""")
 SET_SCHEDULING = Sql("""
-    UPDATE nodes SET scheduling = :scheduling, auto_cordoned = (auto_cordoned AND :is_in_wave), updated_at = {now}
+    UPDATE nodes SET scheduling = :scheduling, auto_cordoned = (auto_cordoned AND :is_in_wave),
+        return_state = CASE WHEN :is_in_wave THEN return_state END, updated_at = {now}
     WHERE id = :node_id
 """)
 _LIMITS = [f"limit_{name}" for name in DIMENSIONS]
@@ -127,6 +149,11 @@ def publish(
         db.unit(partial(_publish_batch, batch=batch, config=config, ids=ids or {}, guest_loads=packed))
 
 
+def publish_in(conn: Connection, sample: SampleIn, config: ClusterConfig) -> None:
+    """`publish`, as a part of the caller's transaction."""
+    _publish_batch(conn, [sample], config, {}, {})
+
+
 def _publish_batch(
     conn: Connection,
     batch: Sequence[SampleIn],
@@ -158,6 +185,8 @@ def _store(
     guest_loads: bytes | None,
 ) -> Record:
     """Write the sample of a locked node, and return the written values."""
+    if node["has_fencing_ahead"]:
+        fencing_order.record_sign_of_life(conn, node["name"])
     report = gpu_refresh.GpuListing(cards=sample.gpus, slices=sample.mig_instances, strict=sample.strict_gpus)
     if problems := gpu_refresh.refresh(conn, node, report):
         reasons = "; ".join(filter(None, [sample.failed.get("gpus"), *problems]))
@@ -170,6 +199,9 @@ def _store(
         sample = replace(sample, metrics={**sample.metrics, HARDWARE_PROBLEMS: all_problems})
     if node["had_pools"] or sample.metrics.get(storage_pools.METRIC):
         sample = _declare_pools(conn, node, sample, config)
+    if second_name := second_names.problem_of(conn, node):
+        network_problems = filter(None, [network_problem(sample.metrics), second_name])
+        sample = replace(sample, metrics={**sample.metrics, NETWORK_PROBLEM: "; ".join(network_problems)})
     old_metrics = json.loads(node["metrics"] or "{}")
     _record_new_problems(conn, node, sample, old_metrics)
     age_us = int(sample.age_seconds * 1_000_000)
@@ -300,6 +332,11 @@ def _record_new_problems(conn: Connection, node: Record, sample: SampleIn, old_m
         events.record(conn, "node", node["name"], "node storage offline", {"reason": problem}, "error")
     elif not problem and storage_problem(old_metrics):
         events.record(conn, "node", node["name"], "node storage online", {}, "info")
+    problem = network_problem(sample.metrics)
+    if problem and problem != network_problem(old_metrics):
+        events.record(conn, "node", node["name"], "node network broken", {"reason": problem}, "error")
+    elif not problem and network_problem(old_metrics):
+        events.record(conn, "node", node["name"], "node network repaired", {}, "info")
     flags = [name for name, value in sample.metrics.items() if name.endswith("_clamped") and value]
     if clamped := [flag.removesuffix("_clamped") for flag in flags if not old_metrics.get(flag)]:
         warn(RESERVATION_CLAMPED, {name: sample.metrics.get(name) for name in clamped})
@@ -432,6 +469,7 @@ def _remove(conn: Connection, name: str, by: str) -> Record:
         uuids = [charge["instance_uuid"] for charge in held]
         raise Conflict(f"node {name!r} still holds {listed}; delete them or drain the node first", instances=uuids)
     assert NodeState.DELETED in LEGAL_STATES[NodeState(node["state"])]
+    last_samples.keep(conn, node, row)
     for statement in DELETES:
         statement.run(conn, node_id=node["id"])
     SET_NODE.run(conn, node_id=node["id"], state=NodeState.DELETED, good_probes=0)

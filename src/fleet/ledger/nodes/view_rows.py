@@ -7,18 +7,20 @@ the database's time, from which the next one starts. Only a full read finds dele
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
-from fleet.ledger.capacity import gpus
+from fleet.ledger.capacity import departures, gpus
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, from_row
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.nodes.supplies import SupplyReader
+from fleet.model.departures import corrected
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord, Offer
 from fleet.model.supply import NO_NODE, Supply
+from fleet.model.task_params import MakeRoomParams
 from fleet.placement.columns import StorageUse
 
 T = TypeVar("T")
@@ -39,7 +41,8 @@ CHANGED = Sql(f"""
     SELECT JSON_ARRAY('node', {COUNTERS})
     FROM scheduler_node_capacity c LEFT JOIN storages s ON s.name = c.storage WHERE c.updated_at > :since
     UNION ALL SELECT JSON_ARRAY('storage', name, used_disk_gb, pending_disk_gb) FROM storages WHERE updated_at > :since
-    UNION ALL SELECT JSON_ARRAY('hold', JSON_EXTRACT(params, '$.held_node_ids'), JSON_EXTRACT(params, '$.held_for'))
+    UNION ALL SELECT JSON_ARRAY('hold', JSON_EXTRACT(params, '{MakeRoomParams.path("held_node_ids")}'),
+        JSON_EXTRACT(params, '{MakeRoomParams.path("held_for")}'))
     FROM tasks WHERE kind = 'make_room' AND node = '' AND active = 1 AND deadline_at > {{now}}
     UNION ALL SELECT JSON_ARRAY('now', {{now}})
 """)
@@ -58,7 +61,7 @@ SUPPLIES_CHANGED = Sql(f"""
 _RECORDS = f"""
     SELECT n.id AS node_id, n.name, n.labels, n.region, n.arch, n.backend, n.sleepy_pool, n.max_instances, n.worker,
         COALESCE(c.state, n.state) AS state, COALESCE(c.scheduling, n.scheduling) AS scheduling,
-        COALESCE(c.sample_at, m.sample_at) AS sample_at, m.metrics, {node_rows.COUNTERS}
+        COALESCE(c.sample_at, m.sample_at) AS sample_at, m.metrics, {node_rows.COUNTERS}, {departures.COLUMNS}
     FROM {node_rows.TABLES} WHERE n.state <> 'deleted'
 """
 PAGE = Sql(f"{_RECORDS} AND n.id > :after ORDER BY n.id LIMIT :limit")
@@ -157,7 +160,8 @@ def _records(db: Database, statement: Sql, reader: SupplyReader | None = None, *
         node_ids = [row["node_id"] for row in rows]
         node_gpus = gpus.of_nodes(conn, node_ids)
         node_supplies = reader.of_nodes(conn, node_ids) if reader else supplies.of_nodes(conn, node_ids)
-    return [
+        departed = departures.by_node(conn, rows)
+    records = [
         from_row(
             NodeRecord,
             row,
@@ -167,6 +171,12 @@ def _records(db: Database, statement: Sql, reader: SupplyReader | None = None, *
             offer=_offer(row["worker"]) if row["worker"] else None,
         )
         for row in rows
+    ]
+    return [
+        replace(record, metrics=corrected(record.metrics, departed[record.node_id]))
+        if record.node_id in departed
+        else record
+        for record in records
     ]
 
 

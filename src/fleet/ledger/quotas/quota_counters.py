@@ -1,6 +1,9 @@
 """The counters of a quota. Every transaction that changes what a namespace uses locks and writes its row.
 
 So a sum of the charges under that lock is exact: a transaction that it does not see adds its change afterwards.
+
+A failed create loses its charge, but keeps its addresses until it is deleted. So it still counts as an instance. No
+counter has these instances: `read` and `listing` count them, and an admission does so after it has locked the row.
 """
 
 import json
@@ -18,10 +21,20 @@ from fleet.model.resources import DIMENSIONS
 _COLUMNS = f"namespace, {each('used_#', DIMENSIONS)}, updated_at"
 _DOCUMENTS = ("limits", "used_resources")
 _OF_SOME = "FROM namespace_quotas {by_primary_key} WHERE namespace IN :names ORDER BY namespace"
-READ = WideSelect(_COLUMNS, _OF_SOME, _DOCUMENTS)
+_FAILED = """(
+    SELECT COUNT(*) FROM instances i FORCE INDEX (ix_instances_namespace_state_created_at)
+    WHERE i.namespace = namespace_quotas.namespace AND i.state IN ('error', 'deleting')
+        AND NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid)
+        AND EXISTS (SELECT 1 FROM instance_addresses a WHERE a.instance_uuid = i.uuid AND a.network <> '')
+) AS failed_creates"""
+# This is not a part of `LOCK`, whose subquery could see the instances as they were before its wait for a row.
+FAILED_CREATES = Sql(f"SELECT namespace, {_FAILED} {_OF_SOME}")
+READ = WideSelect(_COLUMNS, _OF_SOME, (*_DOCUMENTS, _FAILED))
 LOCK = WideSelect(_COLUMNS, _OF_SOME + " {for_update}", _DOCUMENTS)
 LIST = WideSelect(
-    _COLUMNS, "FROM namespace_quotas WHERE namespace > :after ORDER BY namespace [LIMIT :limit]", _DOCUMENTS
+    _COLUMNS,
+    "FROM namespace_quotas WHERE namespace > :after ORDER BY namespace [LIMIT :limit]",
+    (*_DOCUMENTS, _FAILED),
 )
 STORE = Sql(f"""
     UPDATE namespace_quotas SET {each("used_# = :#", DIMENSIONS)}, used_resources = :resources
@@ -64,9 +77,16 @@ def locked_by(result: StatementResult) -> list[Quota]:
     return [_quota_of(LOCK.decode(*row)) for row in result.rows]
 
 
+def with_failed_creates(locked: StatementResult, failed: StatementResult) -> list[Quota]:
+    """Read what `LOCK` and then `FAILED_CREATES` have returned in a batch."""
+    counts = {row[0]: row[1] for row in failed.rows}
+    return [quota.with_failed_creates(counts[quota.namespace]) for quota in locked_by(locked)]
+
+
 def store(target: Connection | Batch, quota: Quota) -> None:
     """Write the use of a locked quota."""
-    counters = {name: quota.used[name] for name in DIMENSIONS}
+    use = quota.charged
+    counters = {name: use[name] for name in DIMENSIONS}
     STORE.into(target, counters, resources=to_json(only_resources(quota.used)), namespace=quota.namespace)
 
 
@@ -92,7 +112,7 @@ def charged(source: Source, namespace: str) -> Use:
 
 def figures(source: Source) -> dict[str, dict[str, tuple[int, int]]]:
     """Return the stored and the expected value of each counter, by namespace."""
-    return {quota.namespace: _compared(quota.used, charged(source, quota.namespace)) for quota in listing(source)}
+    return {quota.namespace: _compared(quota.charged, charged(source, quota.namespace)) for quota in listing(source)}
 
 
 def recount(conn: Connection, namespace: str) -> dict[str, tuple[int, int]]:
@@ -111,9 +131,11 @@ def _compared(stored: Use, expected: Use) -> dict[str, tuple[int, int]]:
 
 def _quota_of(row: Record) -> Quota:
     counters = {name: row[f"used_{name}"] for name in DIMENSIONS}
-    return Quota(
+    quota = Quota(
         namespace=row["namespace"],
         limits=json.loads(row["limits"]),
         used=Counter(counters | json.loads(row["used_resources"])),
         updated_at_us=row["updated_at"],
     )
+    failed_creates = row.get("failed_creates")
+    return quota.with_failed_creates(failed_creates) if failed_creates else quota

@@ -22,7 +22,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.quotas import quota_counters
-from fleet.ledger.records import events, namespaces
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.quota import Quota
 

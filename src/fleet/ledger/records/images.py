@@ -8,10 +8,11 @@ from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
-from fleet.ledger.records import events, idempotency
+from fleet.ledger.records import events
+from fleet.ledger.records.requests import idempotency
 from fleet.model.arch import ARM64
 from fleet.model.errors import Conflict
-from fleet.model.image import Firmware, Image, ImageFile
+from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, ImageFile
 
 GET = WideSelect(
     """id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
@@ -63,7 +64,9 @@ NEEDED_FILES = Sql(f"""
         UNION SELECT initrd_sha256, initrd_size_bytes, created_at FROM images WHERE initrd_sha256 <> ''
     ) files GROUP BY sha256, size_bytes ORDER BY size_bytes
 """)
-_LACKS_IMAGE = "image_id IS NULL AND origin = 'rebuilt' AND image <> '' AND state <> 'deleted'"
+_STAND_INS = f"SELECT id FROM images WHERE size_bytes = 0 AND url = '' AND INSTR(name, '{IMPORTED_PREFIX}') <> 1"
+_LACKS_IMAGE = f"""origin = 'rebuilt' AND image <> '' AND state <> 'deleted'
+    AND (image_id IS NULL OR image_id IN ({_STAND_INS}))"""
 UNLINKED = Sql(f"SELECT uuid, node_id FROM instances WHERE {_LACKS_IMAGE}")
 LINK = Sql(f"UPDATE instances SET image_id = :image_id, updated_at = {{now}} WHERE uuid = :uuid AND {_LACKS_IMAGE}")
 
@@ -165,7 +168,10 @@ def stored_digests(db: Database) -> frozenset[str]:
 
 def needed_files(db: Database) -> list[NeededFile]:
     """Return the files that each control host should have, the smallest first."""
-    return [NeededFile(**row) for row in NEEDED_FILES.all(db)]
+    removals_us = removal_times_us(db)
+    files = [NeededFile(**row) for row in NEEDED_FILES.all(db)]
+    # A file that is needed has outlasted every removal so far, even if the clock has stepped back since.
+    return [replace(file, added_at_us=max(file.added_at_us, removals_us.get(file.sha256, 0))) for file in files]
 
 
 def removal_times_us(db: Database) -> dict[str, int]:

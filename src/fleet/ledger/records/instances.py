@@ -11,10 +11,12 @@ from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, from_row, to_json
-from fleet.ledger.records import addresses, descents, instance_search, snapshot_schedules, watches
-from fleet.ledger.records.descents import StoredDescent
-from fleet.ledger.records.instance_search import InstanceFilters, Position
-from fleet.ledger.records.instance_states import IS_PAUSED, IS_SLEEPING, STATE
+from fleet.ledger.networks import addresses
+from fleet.ledger.records.instance_queries import instance_search, watches
+from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
+from fleet.ledger.records.instance_queries.instance_states import IS_PAUSED, IS_SLEEPING, STATE
+from fleet.ledger.records.snapshots import descents, snapshot_schedules
+from fleet.ledger.records.snapshots.descents import StoredDescent
 from fleet.model import disk_identity
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
@@ -25,7 +27,7 @@ from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.newer_record import DESTRUCTIVE_KINDS, VOIDING_STEP
+from fleet.model.newer_record import DESTRUCTIVE_KINDS, PRESENT_STEP, VOIDING_STEP
 from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
 from fleet.model.rescue import Rescue
@@ -83,10 +85,13 @@ RESTORE_USER_DATA = Sql("""
     WHERE uuid = :uuid AND node_id = :node_id AND user_data_sha256 = :sha256
 """)
 # `model/newer_record.py` has the table of these steps.
-_PRESENT_REVISION = "{greatest}(revision + 1, {now})"
+# Several changes within one tick of the clock also leave a revision a little ahead of it.
+_PRESENT_REVISION = f"""CASE WHEN revision > {{now}} + {VOIDING_STEP} THEN revision + {PRESENT_STEP}
+    ELSE {{greatest}}(revision + 1, {{now}}) END"""
 _VOIDING_REVISION = f"{{least}}(revision + {VOIDING_STEP}, {_PRESENT_REVISION})"
 _DESTRUCTIVE = ", ".join(f"'{kind}'" for kind in sorted(DESTRUCTIVE_KINDS))
-NEXT_REVISION = f"""CASE WHEN EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = instances.uuid
+NEXT_REVISION = f"""CASE WHEN unconfirmed = 1
+    OR EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = instances.uuid
         AND o.finished_at IS NULL AND o.kind IN ({_DESTRUCTIVE}) AND o.kind <> 'clean')
     THEN revision + 1 ELSE {_PRESENT_REVISION} END"""
 # The new revision makes the worker write the request into the domain, from which a rebuild of the ledger takes it.
@@ -104,7 +109,7 @@ _WITH_PIN = f"""CASE WHEN {_PIN_MOVES} AND :keeps_pin = 0
 CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping, pause_reason = :pause_reason,
         panicked = :panicked,]
-        [request = {{merge_patch}}(request, :disks_patch), revision = {NEXT_REVISION},]
+        [request = {{merge_patch}}(request, :request_patch), revision = {NEXT_REVISION},]
         [disk_ids = :disk_ids, revision = {NEXT_REVISION},]
         [revision = CASE WHEN node_id <> :node_id THEN {_PRESENT_REVISION} ELSE revision END, request = {_WITH_PIN},
         node_id = :node_id,]
@@ -323,6 +328,7 @@ class InstanceChange:
     descent: StoredDescent | None = None
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
     pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
+    rate_limits: Mapping[str, int] | None = None  # by field of the request; likewise
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     disk_move: Mapping[str, Any] | None = None  # the fields of a `DiskMove`; empty: the move is over
@@ -431,13 +437,13 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     disk: dict[str, Any] = {"descent": None}
     if wanted.descent is not None:
         disk = {"descent": descents.to_column(wanted.descent.descent), "descent_at": wanted.descent.as_of_us}
-    patch: dict[str, Any] = {}
+    patch: dict[str, Any] = dict(wanted.rate_limits or {})
     if wanted.data_disks is not None:
         patch["data_disks"] = as_stored(wanted.data_disks) or None
     if wanted.pool is not None:
         patch["pool"] = None if wanted.pool == DEFAULT_POOL else wanted.pool  # compat(0.3.0): it refuses the field
     assert not patch or wanted.node_id is None, "SQLite would keep only one of the two changes of the request"
-    disk["disks_patch"] = to_json(patch) if patch else None
+    disk["request_patch"] = to_json(patch) if patch else None
     if wanted.unconfirmed_disks is not None:
         disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
     if wanted.disk_move is not None:

@@ -23,10 +23,12 @@ from fleet.ledger.db.statements import (
     newest_of_states,
     to_json,
 )
-from fleet.ledger.records.queue_order import END_OF_QUEUE
+from fleet.ledger.records.queue.queue_order import END_OF_QUEUE
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import POWER_CUT, REPLACING_STEP, RESTORE_IN_DOUBT, DiskWait, LeasedOperation, OperationView
+from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
+from fleet.model.operation_params import ForkParams, PowerParams
 from fleet.model.storage_pools import pool_of
+from fleet.model.waits import DiskWait
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
@@ -110,7 +112,7 @@ SHUTDOWNS_ON = Sql(f"""
 """)
 POWER_CUTS = Sql(f"""
     {_PAGE} AND o.state = 'done' AND created_at BETWEEN :since AND :until AND kind = 'stop'
-        AND JSON_EXTRACT(params, '$.{POWER_CUT}') IS NOT NULL
+        AND JSON_EXTRACT(params, '{PowerParams.path("power_cut")}') IS NOT NULL
     ORDER BY created_at
 """)
 RUNNING_BEFORE = Sql("""
@@ -167,7 +169,7 @@ RETRY = Sql(f"""
 """)
 # A restore can reach the step at which it swaps the disks until this very statement, so only the row can decide.
 END = Sql(f"""
-    {_END_LEASE}, state = :state, lease_number = lease_number + 1, finished_at = {{now}}, waits_for = NULL,
+    {_END_LEASE}, state = :state, lease_number = lease_number + 1, finished_at = {{now}}, waits_for = :waits_for,
         error = CASE WHEN kind = 'restore' AND step = '{REPLACING_STEP}' THEN :error_in_doubt ELSE :error END,
         cancel_requested_at = CASE WHEN :by_operator = 1 THEN COALESCE(cancel_requested_at, {{now}})
             ELSE cancel_requested_at END
@@ -202,7 +204,7 @@ class NewOperation:
     attempts_max: int = ATTEMPTS_MAX
     delay_seconds: float = 0
     known: Collection[str] | None = None  # if given, any other unfinished operation makes the plan outdated
-    params: Mapping[str, Any] | None = None  # JSON; the arguments of its kind
+    params: Mapping[str, Any] | None = None  # from its type in `model/operation_params.py`
     deadline_seconds: float | None = None  # if given, the handler must check `HeldOperation.interruption`
     is_first: bool = False  # its queue was empty, and a later request makes the plan outdated
 
@@ -235,6 +237,7 @@ class Ending:
     at_step: str | None = None
     by_operator: bool = False
     optional: bool = False  # write the rest of the plan even if the operation does not end
+    waits_for: str | None = None  # the `DiskWait` in which a task withdraws it
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -309,7 +312,7 @@ def insert(target: Connection | Batch, new: NewOperation) -> None:
         statement = INSERT_FIRST
     else:
         statement = APPEND
-    source = new.params["source"] if new.kind is OperationKind.FORK and new.params else new.instance_uuid
+    source = ForkParams.of(new.params).source if new.kind is OperationKind.FORK and new.params else new.instance_uuid
     params = None if new.params is None else to_json(new.params)
     deadline_us = None if new.deadline_seconds is None else round(new.deadline_seconds * 1e6)
     values = {**vars(new), "params": params, "deadline_us": deadline_us, "source": source}

@@ -148,6 +148,7 @@ def _words(decision: Decision, stage: str, reason: str) -> str:
     specific = {
         resources.POOL_MISSING.code: pools and f"without pool {pools}",
         resources.POOL_OFFLINE.code: pools and f"with pool {pools} offline",
+        resources.POOL_NEARLY_FULL.code: pools and f"with pool {pools} nearly full",
         resources.POOL_FULL.code: pools and f"short of disk in pool {pools}",
         resources.TOO_LITTLE.code: others and f"short of {others}",
         resources.UNDECLARED.code: "without a requested resource",

@@ -1,7 +1,7 @@
 """What nodes lack for a request, in figures and in words, and the one-line hint that is stored with a refusal."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,8 +16,11 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
 from fleet.placement.stages.node_pin import NOT_THE_PINNED
-from fleet.placement.stages.resources import POOL_MISSING, POOL_OFFLINE
+from fleet.placement.stages.resources import POOL_MISSING, POOL_NEARLY_FULL, POOL_OFFLINE
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
+
+# The reasons for which a pool takes no disk of any size.
+POOL_STATES: Final = {POOL_MISSING.code: "missing", POOL_OFFLINE.code: "offline", POOL_NEARLY_FULL.code: "nearly full"}
 
 
 class Drop(NamedTuple):
@@ -84,11 +87,10 @@ def drop_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequen
 
 
 def _resource_lacks(reasons: Mapping[str, int], short_resources: Sequence[str]) -> str:
-    states = {POOL_MISSING.code: "missing", POOL_OFFLINE.code: "offline"}
-    parts = [not_enough(short_resources)] if short_resources and reasons.keys() - states.keys() else []
+    parts = [not_enough(short_resources)] if short_resources and reasons.keys() - POOL_STATES.keys() else []
     pools = " or ".join(filter(None, map(storage_pools.pool_of, short_resources)))
     subject = f"pool {pools}" if pools else "a pool"
-    parts += [f"{subject} is {state} on {reasons[code]}" for code, state in states.items() if code in reasons]
+    parts += [f"{subject} is {state} on {reasons[code]}" for code, state in POOL_STATES.items() if code in reasons]
     return ", ".join(parts)
 
 
@@ -128,7 +130,7 @@ def of_own_node(counts: Mapping[str, Mapping[str, int]]) -> dict[str, dict[str, 
 
 
 def reasons_of_one_node(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str]) -> str:
-    if short_resources and counts.get("resources", {}).keys() - {POOL_MISSING.code, POOL_OFFLINE.code}:
+    if short_resources and counts.get("resources", {}).keys() - POOL_STATES.keys():
         return not_enough(short_resources)
     meanings = _meanings()
     return ", ".join(meanings.get((stage, reason), reason) for stage, reasons in counts.items() for reason in reasons)

@@ -350,7 +350,7 @@ class Relaxations:
             if (in_state & self._dropped(lambda drop: drop.stage == "node_state")).any():
                 yield Relaxation(action, {"node_state"}, ~in_state, partial(self._change_node, action))
 
-        # A node may lack the last label of the selector, or the label that a rule groups by.
+        # A node may lack the last label of the selector, or the label of a rule's `within`.
         can_add = np.array([len(attributes.labels) < LABELS_MAX for attributes in frame.nodes.attributes])
         for key, without in self.unmatched.items():
             helped = without & (self.unmatched_count == 1) & (can_add | frame.nodes.labelled(key).has_value())
@@ -361,9 +361,12 @@ class Relaxations:
             helped = without & can_add & self._dropped(lambda drop: drop.reason == "rule_label_missing")
             yield Relaxation("node_label", {"placement_rules"}, ~helped, partial(self._label_node, key, None, without))
 
+        # One move is no reason to weaken the rules of all instances: naming its destination overrides its own.
+        if self.request.reason not in {Reason.CREATE, Reason.FORK}:
+            return
         if rules and config.affinity_matching == "enforced":
             yield self._setting("placement_rules", "AFFINITY_MATCHING", "enforced", "preferred")
-        if config.enforce_neighbour_rules and self.request.reason in {Reason.CREATE, Reason.FORK}:
+        if config.enforce_neighbour_rules:
             yield self._setting("neighbour_rules", "ENFORCE_NEIGHBOUR_RULES", "true", False)
         if config.dedicated_sleepy_nodes:
             yield self._setting("sleepy_pool", "DEDICATED_SLEEPY_NODES", "true", False)

@@ -30,6 +30,7 @@ _BY_STAGE: Final = {
     "labels": "without the requested labels",
     "neighbour_rules": "by the rules of other instances",
     "network_access": "without a network that it can use",
+    "network_carrier": "without a carrier on its network",
     "networks": "without its networks",
     "node_pin": "by the pin",
     "node_state": "not active",

@@ -45,9 +45,13 @@ def describe(query: PlacementQuery, frame: FleetColumns, among: Mask, *, transie
             sentences.append(absent[need])
         elif pool := pool_of(need.name):
             offline = among & stocks.offline(frame, [need])
-            online = among & frame.supplies.declaring(need.name) & ~offline
-            if need in everywhere and online.any():
-                sentences += _of_amount(query, frame, need, online, transient=transient)
+            nearly_full = among & stocks.nearly_full(frame, need)
+            usable = among & frame.supplies.declaring(need.name) & ~offline & ~nearly_full
+            if need in everywhere and usable.any():
+                sentences += _of_amount(query, frame, need, usable, transient=transient)
+            if need in everywhere and nearly_full.any():
+                remedy = "it takes no new or larger disk until Ceph's admin makes room"
+                sentences.append(f"Ceph reports pool {pool} as nearly full (nearfull); {remedy}")
             if offline.any():
                 sentences.append(_of_offline_pool(frame, pool, offline))
         elif need.name == LOCKED_MEMORY:

@@ -224,7 +224,7 @@ def with_copies(frame: FleetColumns, node: NodeRecord, count: int) -> FleetColum
 
 
 def only(node: NodeRecord, frame: FleetColumns, request: PlacementRequest) -> FleetColumns:
-    """Return a fleet in which only `node` is schedulable. Nodes in its `within` groups stay, with their instances."""
+    """Return a fleet in which only `node` is schedulable. Nodes in its topologies stay, with their instances."""
     keys = [key for key in within_keys(request.placement_rules) if node.labels.get(key, UNIQUE_LABEL) != UNIQUE_LABEL]
     peers = {int(at) for key in keys for at in frame.nodes.labelled(key).equal(node.labels[key]).nonzero()[0]}
     names = frame.nodes.names

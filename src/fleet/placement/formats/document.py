@@ -17,7 +17,7 @@ from fleet.model import pressure, storage_pools
 from fleet.model.body_problems import problems_of
 from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.cluster_network import ClusterNetwork
+from fleet.model.cluster_network import NEWER_FIELDS, ClusterNetwork
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
@@ -39,6 +39,7 @@ AGE_SECONDS_MAX: Final = 10**9
 CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
 NETWORK_ACCESS = ("closed_networks", "absent_default")  # compat(0.3.0): it refuses an offer that has them
+ONLY_IF_SET = (*NETWORK_ACCESS, "same_bridge")  # compat(0.4.0): likewise
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
 COUNTERS: Final = (*LEDGER[:11], "sleepy_memory_mb")
@@ -98,6 +99,7 @@ class _FlagsJson(_Json, extra="ignore"):
     is_hypervisor: bool | None = None
     blobs_share_instances_disk: bool | None = None
     storage_offline: str | None = None
+    offline_networks: str | None = None
     under_cpu_pressure: bool | None = None
     under_memory_pressure: bool | None = None
 
@@ -199,6 +201,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     storage: str = ""
     resources: list[_SupplyJson] = Field(default_factory=list)
     offline_pools: dict[str, Annotated[str, Field(min_length=1)]] = Field(default_factory=dict)  # the causes
+    nearly_full_pools: list[str] = Field(default_factory=list)
     held_for: list[str] = Field(default_factory=list)
     worker: bool = False  # the following fields count only if this is true
     networks: list[str] = Field(default_factory=list)
@@ -208,12 +211,14 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     user_networks: list[str] = Field(default_factory=list)
     closed_networks: list[str] = Field(default_factory=list)
     absent_default: list[str] = Field(default_factory=list)
+    same_bridge: list[str] = Field(default_factory=list)
     cpu_features: list[str] = Field(default_factory=list)
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)
         offer = Offer.reported(vars(self))
-        pools = {name: {"offline": cause} for name, cause in self.offline_pools.items()}
+        pools: dict[str, dict[str, Any]] = {name: {"is_nearly_full": True} for name in self.nearly_full_pools}
+        pools |= {name: {"offline": cause} for name, cause in self.offline_pools.items()}
         return NodeRecord(
             **{name: getattr(self, name) for name in same},
             metrics={**vars(self.metrics), storage_pools.METRIC: pools},
@@ -315,7 +320,10 @@ def with_networks(config: ClusterConfig, networks: Iterable[ClusterNetwork]) -> 
 
 
 def networks_form(config: ClusterConfig) -> list[dict[str, Any]]:
-    return [network.model_dump(exclude_defaults=True) for network in config.networks.values()]
+    """compat(0.4.0): it must read stored decisions after a rollback, and no stage needs the newer fields."""
+    return [
+        network.model_dump(exclude=set(NEWER_FIELDS), exclude_defaults=True) for network in config.networks.values()
+    ]
 
 
 def read_document(value: object) -> FleetColumns:
@@ -409,6 +417,7 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     metrics: dict[str, Any] = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
     metrics["blobs_share_instances_disk"] = True if row["blobs_free_gb"] == UNLIMITED else None
     metrics["storage_offline"] = attributes.storage_problem
+    metrics["offline_networks"] = ",".join(attributes.offline_networks) or None
     metrics |= {pressure.FLAGS[cause]: True for cause in attributes.pressed_for}
     form = {
         "name": frame.nodes.names[at],
@@ -426,12 +435,14 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
         form["resources"] = [supply._asdict() for supply in supplies]
     if attributes.offline_pools:
         form["offline_pools"] = dict(attributes.offline_pools)
+    if attributes.nearly_full_pools:
+        form["nearly_full_pools"] = list(attributes.nearly_full_pools)
     if attributes.held_for:
         form["held_for"] = list(attributes.held_for)
     if attributes.offer is not None:
         offered = asdict(attributes.offer).items()
         form["worker"] = True
-        form |= {name: list(values) for name, values in offered if values or name not in NETWORK_ACCESS}
+        form |= {name: list(values) for name, values in offered if values or name not in ONLY_IF_SET}
     if frame.nodes.node_ids[at]:
         form["node_id"] = frame.nodes.node_ids[at]
     return form if row["counted"] else {**form, "counted": False}

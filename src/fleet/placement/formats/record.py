@@ -137,6 +137,7 @@ def encode_base(view: ClusterView) -> bytes:
     features = [offer.pop("features") for offer in offers]
     user_networks = [offer.pop("user_networks") for offer in offers]
     cpu_features = [offer.pop("cpu_features") for offer in offers]
+    same_bridge = [offer.pop("same_bridge") for offer in offers]
     access = [{name: offer.pop(name) for name in document.NETWORK_ACCESS} for offer in offers]
     header = {
         "now_us": frame.now_us,
@@ -159,10 +160,22 @@ def encode_base(view: ClusterView) -> bytes:
     }
     if any(names for form in access for names in form.values()):
         header["network_access"] = access
+    if any(same_bridge):
+        header["same_bridge"] = same_bridge
     if frame.config.networks:
         header["networks"] = document.networks_form(frame.config)
     if offline := [[at, node.offline_pools] for at, node in enumerate(node_index.attributes) if node.offline_pools]:
         header["offline_pools"] = offline
+    nearly_full = [
+        [at, node.nearly_full_pools] for at, node in enumerate(node_index.attributes) if node.nearly_full_pools
+    ]
+    if nearly_full:
+        header["nearly_full_pools"] = nearly_full
+    without_carrier = [
+        [at, node.offline_networks] for at, node in enumerate(node_index.attributes) if node.offline_networks
+    ]
+    if without_carrier:
+        header["offline_networks"] = without_carrier
     if pressed := [[at, node.pressed_for] for at, node in enumerate(node_index.attributes) if node.pressed_for]:
         header["pressed"] = pressed
     if held := [[at, node.held_for] for at, node in enumerate(node_index.attributes) if node.held_for]:
@@ -250,6 +263,14 @@ def with_stock(changes: bytes, at: int, stock: Stock, limit_memory_mb: int) -> b
     return writer.finish(CHANGES, header) + source.trailer
 
 
+def with_open(changes: bytes, names: Iterable[str]) -> bytes:
+    """Note the cordoned nodes that a decision has taken for open."""
+    source = RecordReader(CHANGES, changes)
+    writer = RecordWriter()
+    writer.blobs.append(source.rest())
+    return writer.finish(CHANGES, source.header | {"opened": sorted(names)}) + source.trailer
+
+
 def _differences(writer: RecordWriter, rows: Indexes, now: Ints, then: Ints | None) -> dict[str, Any]:
     values = now[:, rows] if then is None else now[:, rows] - then[:, rows]
     changed = range(len(values)) if then is None else np.flatnonzero(values.any(axis=1)).tolist()
@@ -274,10 +295,12 @@ class DecodedBase:
         now_us = base.now_us
         gpus = base.gpus
         supplies = base.supplies
+        opened: list[str] = []
         for blob in changes:
             source = RecordReader(CHANGES, blob)
             header = source.header
             now_us = header["now_us"]
+            opened += header.get("opened", [])
             for key, matrix in (("ledger", ledger), ("sample", sample)):
                 if key in header:
                     rows = np.cumsum(source.column(header[key]["rows"]))
@@ -290,7 +313,8 @@ class DecodedBase:
             gpus = gpus.replace({at: inventory_of(form) for at, form in header.get("gpus", [])})
             supplies = _with_stored_supplies(supplies, header)
         measured = SampleColumns(sample, base.config)
-        return ClusterView(replace(base, ledger=ledger, sample=measured, now_us=now_us, gpus=gpus, supplies=supplies))
+        frame = replace(base, ledger=ledger, sample=measured, now_us=now_us, gpus=gpus, supplies=supplies)
+        return ClusterView(frame.with_open(opened) if opened else frame)
 
 
 def decode_base(base: bytes) -> DecodedBase:
@@ -317,6 +341,8 @@ def decode_base(base: bytes) -> DecodedBase:
         offers[code] = replace(offers[code], user_networks=tuple(networks))
     for code, features in enumerate(header.get("cpu_features", [])):
         offers[code] = replace(offers[code], cpu_features=tuple(features))
+    for code, groups in enumerate(header.get("same_bridge", [])):
+        offers[code] = replace(offers[code], same_bridge=tuple(groups))
     for code, form in enumerate(header.get("network_access", [])):
         offers[code] = replace(offers[code], **{name: tuple(names) for name, names in form.items()})
     for at, code in header.get("offering", []):
@@ -325,6 +351,10 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = replace(attributes[at], storage_problem=problem)
     for at, causes in header.get("offline_pools", []):
         attributes[at] = replace(attributes[at], offline_pools=tuple(map(tuple, causes)))
+    for at, pools in header.get("nearly_full_pools", []):
+        attributes[at] = replace(attributes[at], nearly_full_pools=tuple(pools))
+    for at, names in header.get("offline_networks", []):
+        attributes[at] = replace(attributes[at], offline_networks=tuple(names))
     for at, causes in header.get("pressed", []):
         attributes[at] = replace(attributes[at], pressed_for=tuple(causes))
     for at, uuids in header.get("held", []):

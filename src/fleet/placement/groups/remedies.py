@@ -78,7 +78,9 @@ def _wider_range(group: Group, full: RangeRoom, missing: int) -> Iterator[Remedy
         room = group.range_on(request, offer)
         return full._replace(total=full.total + missing) if room == full else room
 
-    if len(group.scenario.request.networks) <= 1:  # otherwise the second fullest range may refuse
+    if (
+        len(group.scenario.request.networks) <= 1 and full.ip_version is None
+    ):  # otherwise the second fullest range may refuse
         wider = full.total + missing
         text = f"widen the range of network {full.network} from {full.total} to {wider} addresses"
         edit = Edit(text, [{"action": "widen-range", **change_of("addresses_total", full.total, wider)}])

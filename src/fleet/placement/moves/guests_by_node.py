@@ -31,7 +31,7 @@ from fleet.model.storage_pools import resource_name
 from fleet.model.supply import Holding, Need, totals_of
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import NodeIndex
-from fleet.placement.moves.groups import find_groups
+from fleet.placement.moves.companions import find_companions
 from fleet.placement.moves.layout import WITHOUT_RULES
 from fleet.placement.moves.receivers import Way, can_receive, mounts_of, surviving_pools, way_after_loss
 
@@ -286,18 +286,20 @@ class GuestsByNode:
         for key in _tag_keys(namespace, tags):
             self._tagged.setdefault(key, {})[place] = tags
 
-    def units(self, node: str, without: Collection[str] = (), *, grouped: bool = True) -> list[Unit]:
+    def units(self, node: str, without: Collection[str] = (), *, joins_companions: bool = True) -> list[Unit]:
         """Return the units that a loss of the node must restart. `without` are uuids."""
         guests = [
             guest for guest in self.guests.get(node, ()) if guest.uuid not in without and not self.why_left(guest)
         ]
-        groups: list[tuple[Guest, ...]] = [(guest,) for guest in guests]
-        if grouped and any(guest.needs.requires_others for guest in guests):
+        companion_sets: list[tuple[Guest, ...]] = [(guest,) for guest in guests]
+        if joins_companions and any(guest.needs.requires_others for guest in guests):
             by_uuid = {guest.uuid: guest for guest in guests}
             requests = {guest.uuid: guest.needs.request.model_copy(update={"tags": guest.tags}) for guest in guests}
-            groups = [tuple(by_uuid[uuid] for uuid in group) for group in find_groups(requests, self.config)]
+            companion_sets = [
+                tuple(by_uuid[uuid] for uuid in uuids) for uuids in find_companions(requests, self.config)
+            ]
         known = self._units.get(node, {})
-        return [known.get(group) or Unit(group, self.origins[node]) for group in groups]
+        return [known.get(members) or Unit(members, self.origins[node]) for members in companion_sets]
 
     def why_left(self, guest: Guest) -> str | None:
         """Return why an evacuation would leave the guest behind even if there were room."""
@@ -320,7 +322,7 @@ class GuestsByNode:
         return min((self._tagged.get((namespace, tag), {}) for tag in tags.items()), key=len, default={})
 
     def is_sought_widely(self, guest: Guest) -> bool:
-        """Whether the guest may decide about a whole group of nodes for another one."""
+        """Whether the guest may decide about a whole topology for another one."""
         return any(key in self._sought_widely for key in _tag_keys(guest.namespace, guest.tags))
 
 

@@ -70,11 +70,13 @@ class Loss:
             if calmer.keys() >= self._plan.keys():  # pressure must cost no guest its restart
                 self._plan = dict(calmer)
         self._units = {
-            unit.guests[0].uuid: unit for node in lost for unit in guests_by_node.units(node, without, grouped=False)
+            unit.guests[0].uuid: unit
+            for node in lost
+            for unit in guests_by_node.units(node, without, joins_companions=False)
         }
         self._linked = [unit for unit in self._units.values() if unit.links]
-        groups = (unit.guests for node in lost for unit in guests_by_node.units(node, without) if len(unit.guests) > 1)
-        self.grouped = {guest.uuid for group in groups for guest in group}
+        joined = (unit for node in lost for unit in guests_by_node.units(node, without))
+        self.with_companions = {guest.uuid for unit in joined if len(unit.guests) > 1 for guest in unit.guests}
         self._packing = Packing(destinations, lost)
         for uuid, at in self._plan.items():
             self._packing.put(self._units[uuid], at)
@@ -97,7 +99,7 @@ class Loss:
         if unit is None or self.is_roomy:
             return set()
         needed = self._destinations.fitting(unit).copy()
-        if uuid not in self._plan or not (uuid in self.grouped or self._is_entangled(unit)):
+        if uuid not in self._plan or not (uuid in self.with_companions or self._is_entangled(unit)):
             needed &= ~self._packing.spare_for(unit)
         needed[self._nodes.index[unit.home]] = False
         if uuid in self._plan:
@@ -195,7 +197,7 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
     for uuid, planned in loss.remaining:
         guest = by_uuid[uuid]
         moved[uuid] = planned
-        if uuid not in loss.grouped:
+        if uuid not in loss.with_companions:
             moved[uuid] = best_for(guest) or planned  # if the nodes shed load, that only delays the restart
         if original := neighbourhood.get(uuid):
             originals.append(original)

@@ -1,7 +1,7 @@
 """The cheap bound of `SURVIVE=node`: a guest with far more destinations than its node has guests needs no plan.
 
 Another guest, whether it restarts or is new, can shut a unit out of one node. An instance that the unit must avoid can
-shut it out of one node, or of one group under `within`. So the unit is sure of a place after the loss of its node if
+shut it out of one node, or of one topology under `within`. So the unit is sure of a place after the loss of its node if
 
     nodes that fit - guests of its node - nodes near instances to avoid > further growths
 
@@ -17,7 +17,7 @@ import numpy as np
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import GuestsByNode, Unit
-from fleet.placement.moves.restarts import group_size
+from fleet.placement.moves.restarts import topology_size
 from fleet.placement.moves.stranding import Arrival
 
 WINDOW_MAX: Final = 128
@@ -88,7 +88,7 @@ class Margins:
             own = sum(
                 (guest.uuid, unit.home) in places and guest.matches(link, unit.namespace) for guest in unit.guests
             )
-            wanted += (len(places) - own) * group_size(self.guests_by_node.node_index, link.within)
+            wanted += (len(places) - own) * topology_size(self.guests_by_node.node_index, link.within)
         if wanted >= len(self.guests_by_node.origins):
             return False
         pool = self._pools.get(unit.pool)

@@ -47,12 +47,12 @@ def plan_restarts(
     other has room left in that pass.
     """
     guests_by_node = destinations.guests_by_node
-    grouped = [unit for node in lost for unit in guests_by_node.units(node, without)]
-    single = [unit for node in lost for unit in guests_by_node.units(node, without, grouped=False)]
+    joined = [unit for node in lost for unit in guests_by_node.units(node, without)]
+    single = [unit for node in lost for unit in guests_by_node.units(node, without, joins_companions=False)]
     alive = ~destinations.frame.mask([destinations.frame.nodes.index[node] for node in lost])
     at_most = sum(bool((destinations.fitting(unit) & alive).any()) for unit in single)
     best = NO_RESTARTS
-    for units, score, hints in _passes(destinations, grouped, single, earlier):
+    for units, score, hints in _passes(destinations, joined, single, earlier):
         packing = Packing(destinations, lost, last_resort)
         for unit in units:
             at = next(packing.candidates(unit, score, hints.get(unit.guests[0].uuid)), None)
@@ -62,7 +62,7 @@ def plan_restarts(
             best = packing.restarts
         if len(best) == at_most:
             return best
-    hopeful = [unit for unit in grouped if (destinations.fitting(unit) & alive).any()]
+    hopeful = [unit for unit in joined if (destinations.fitting(unit) & alive).any()]
     found = _search(Packing(destinations, lost, last_resort), sorted(hopeful, key=_by_memory))
     return found if len(found) > len(best) else best
 
@@ -81,9 +81,9 @@ def is_room_certain(destinations: Destinations, units: Sequence[Unit], *, in_any
         allowed = destinations.allowed(unit, NO_RESTARTS)
         nodes = destinations.independent(unit, allowed).copy()
         nodes[home] = False
-        # A guest that the unit must avoid shuts it out of a whole group of nodes.
+        # A guest that the unit must avoid shuts it out of a whole topology.
         shut = sum(
-            group_size(destinations.frame.nodes, link.within)
+            topology_size(destinations.frame.nodes, link.within)
             for link in unit.links
             for guest in guests
             if guest not in unit.guests and guest.matches(link, unit.namespace)
@@ -104,7 +104,7 @@ def is_room_certain(destinations: Destinations, units: Sequence[Unit], *, in_any
     return True
 
 
-def group_size(node_index: NodeIndex, label: str | None) -> int:
+def topology_size(node_index: NodeIndex, label: str | None) -> int:
     """Return the most nodes that share a value of the label; 1 without a label."""
     return 1 if label is None else node_index.labelled(label).largest_group
 
@@ -131,20 +131,20 @@ def _search(empty: Packing, units: Sequence[Unit]) -> Restarts:
 
 
 def _passes(
-    destinations: Destinations, grouped: Sequence[Unit], single: Sequence[Unit], earlier: Restarts
+    destinations: Destinations, joined: Sequence[Unit], single: Sequence[Unit], earlier: Restarts
 ) -> Iterator[tuple[Sequence[Unit], Score, Restarts]]:
     if earlier:
         positions = {uuid: position for position, uuid in enumerate(earlier)}
-        for units in (grouped, single):
+        for units in (joined, single):
             ordered = sorted(units, key=lambda unit: positions.get(unit.guests[0].uuid, len(positions)))
             yield ordered, _keep_balance, earlier
-    yield _scarce_first(destinations, grouped), _keep_balance, NO_RESTARTS
-    by_memory = sorted(grouped, key=_by_memory)
+    yield _scarce_first(destinations, joined), _keep_balance, NO_RESTARTS
+    by_memory = sorted(joined, key=_by_memory)
     by_cpus = sorted(by_memory, key=lambda unit: -unit.size.cpus)
     for score in (_keep_balance, _fill_up, _spread):
         yield by_memory, score, NO_RESTARTS
         yield by_cpus, score, NO_RESTARTS
-    if len(single) > len(grouped):  # the members of a group may fit on several nodes
+    if len(single) > len(joined):  # companions may fit on several nodes
         yield sorted(single, key=lambda unit: (unit.guests[0].needs.requires_others, _by_memory(unit))), _spread, {}
 
 

@@ -146,7 +146,7 @@ def stranded_guests(
 
 
 def _stranded(destinations: Destinations, node: str, without: Collection[str] = ()) -> set[str]:
-    units = destinations.guests_by_node.units(node, without, grouped=False)
+    units = destinations.guests_by_node.units(node, without, joins_companions=False)
     return {unit.guests[0].uuid for unit in units}.difference(plan_restarts(destinations, [node], without=without))
 
 

@@ -18,9 +18,9 @@ from fleet.model.node import Scheduling
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
 from fleet.placement.columns import SCHEDULINGS, Ints, Mask
+from fleet.placement.moves.companion_plan import Member, Places, Stuck, plan_companions
+from fleet.placement.moves.companions import find_companions, left_behind, requirements
 from fleet.placement.moves.cpu_demand import CpuDemand, Reading
-from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
-from fleet.placement.moves.groups import find_groups, left_behind, requirements
 from fleet.placement.moves.guests_by_node import GuestsByNode
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.wave_reserve import WaveReserve
@@ -211,8 +211,8 @@ class Waves:
         """Split the guests of one node. Guests with rules come first, and then the largest."""
         leaving = sorted(guests, key=lambda guest: (-self._layout.sizes[guest, 1], -self._layout.sizes[guest, 0]))
         requests = {self._uuids[guest]: self._request(guest) for guest in leaving if not self._is_plain(guest)}
-        groups = find_groups(requests, self._layout.start.config)
-        units: list[Unit] = [[self._index[uuid] for uuid in group] for group in groups]
+        companion_sets = find_companions(requests, self._layout.start.config)
+        units: list[Unit] = [[self._index[uuid] for uuid in companions] for companions in companion_sets]
         return units + [[guest] for guest in leaving if self._uuids[guest] not in requests]
 
     def _is_plain(self, guest: int) -> bool:
@@ -292,7 +292,7 @@ class Waves:
         if len(unit) > 1 or dependants:
             members = [self._among(guest, nodes) for guest in unit]
             fixed = [self._member(guest) for guest in dependants]
-            return plan_group(frame, members, fixed, seed, self._failing, tiers)
+            return plan_companions(frame, members, fixed, seed, self._failing, tiers)
         member = self._member(unit[0])
         destinations = self._open_to(unit[0], nodes)
         decision = decide_on(member.request, frame.with_instances(member.neighbours), seed, destinations=destinations)

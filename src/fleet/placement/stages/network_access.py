@@ -5,13 +5,14 @@ It applies only to cluster networks, and to networks that a node closes to tenan
 
 from collections.abc import Callable
 
-from fleet.model.network_access import may_change, may_join, missing_features, networks_on
+from fleet.model.network_access import bypasses, may_change, may_join, missing_features, networks_on
 from fleet.model.node import Offer
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 
 CLOSED = DropReason("network_closed", "the network that the instance would join is not open to its namespace")
+SECOND_NAME = DropReason("second_name", "on the node, the network is a second name for a restricted bridge")
 UNABLE = DropReason("cannot_filter", "the node cannot filter, or cannot give a guest an address, on that network")
 CHANGES = DropReason("network_would_change", "the move would take the guest onto or off a cluster network")
 UNKNOWN = DropReason("first_network_unknown", "its worker has not said whether its first network is a cluster network")
@@ -47,6 +48,8 @@ def why_no_join(query: PlacementQuery, frame: FleetColumns, offer: Offer) -> Dro
     for name in networks_on(query.request, offer):
         if not may_join(networks, query.namespace, name, offer.closed_networks):
             return CLOSED
+        if bypasses(networks, query.namespace, name, offer):
+            return SECOND_NAME
         record = networks.get(name)
         gets_interface = record is not None and record.range is not None and not query.request.external
         if gets_interface and (name in offer.user_networks or missing_features(networks[name], offer)):
@@ -57,11 +60,21 @@ def why_no_join(query: PlacementQuery, frame: FleetColumns, offer: Offer) -> Dro
 def _why_no_move(query: PlacementQuery, frame: FleetColumns, home: int, offer: Offer) -> DropReason | None:
     """A guest keeps the networks that it names, and the one that its node has reported if the next node has it."""
     request = query.request
-    if request.networks or request.external or request.present_network in offer.networks:
+    networks = frame.config.networks
+    if request.external:
         return None
-    at_home = frame.nodes.attributes[home].offer
-    present = request.present_network or (at_home.default_network if at_home else "")
-    return None if may_change(frame.config.networks, present, offer.default_network) else CHANGES
+    at_home = frame.nodes.attributes[home].offer or Offer()
+    present = request.present_network or at_home.default_network
+    stays = request.networks or request.present_network in offer.networks
+    if not (stays or may_change(networks, present, offer.default_network)):
+        return CHANGES
+    before = request.networks or [present]
+    after = before if stays else [offer.default_network]
+    for name in after:
+        is_there_already = name in before and bypasses(networks, query.namespace, name, at_home)
+        if bypasses(networks, query.namespace, name, offer) and not is_there_already:
+            return SECOND_NAME
+    return None
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
@@ -74,7 +87,7 @@ _WITH_RANGE = [{"name": "prod", "node_network": "lan", "subnet": "192.0.2.0/24",
 
 STAGE = Filter(
     order=10.2,
-    reasons=(CLOSED, UNABLE, CHANGES, UNKNOWN),
+    reasons=(CLOSED, UNABLE, CHANGES, UNKNOWN, SECOND_NAME),
     drops=drops,
     figures=figures,
     spares_resize_home=True,
@@ -86,6 +99,13 @@ STAGE = Filter(
         ),
         Example(
             "the first network is another's", CLOSED, request={"namespace": "ci"}, node=_NODE, networks=_RESTRICTED
+        ),
+        Example(
+            "a second name for the bridge of a range",
+            SECOND_NAME,
+            request={"networks": ["old"]},
+            node={"worker": True, "networks": ["lan", "old"], "same_bridge": ["lan,old"]},
+            networks=_WITH_RANGE,
         ),
         Example("a range", node={**_NODE, "features": ["interfaces", "filter"]}, networks=_WITH_RANGE),
         Example("a range, and no filter", UNABLE, node={**_NODE, "features": ["interfaces"]}, networks=_WITH_RANGE),

@@ -60,13 +60,13 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
 def _conflicts(query: PlacementQuery, frame: FleetColumns, rule: Rule) -> list[list[str]]:
     """Return for each node the first instances that break a `has_not`, by uuid so that a replay shows the same."""
     index = frame.nodes.index
-    groups = range(len(frame)) if rule.within is None else frame.nodes.labelled(rule.within).codes.tolist()
+    topologies = range(len(frame)) if rule.within is None else frame.nodes.labelled(rule.within).codes.tolist()
     members = defaultdict(set)
     for one in frame.instances.carrying(query.namespace, rule.tags, query.request.instance):
         for node in index.keys() & one.nodes():
-            members[groups[index[node]]].add(one.uuid)
-    first = {group: sorted(uuids)[:NEIGHBOURS_SHOWN_MAX] for group, uuids in members.items()}
-    return [first.get(group, []) for group in groups]
+            members[topologies[index[node]]].add(one.uuid)
+    first = {topology: sorted(uuids)[:NEIGHBOURS_SHOWN_MAX] for topology, uuids in members.items()}
+    return [first.get(topology, []) for topology in topologies]
 
 
 _APART = {"placement_rules": [{"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}]}

@@ -23,6 +23,9 @@ OTHER_CORES = DropReason("other_threads_per_core", "its cores have another numbe
 TOO_LITTLE = DropReason("resource_short", "too little of a requested resource is free on the node")
 POOL_MISSING = DropReason("pool_missing", "the node lacks the storage pool of a disk")
 POOL_OFFLINE = DropReason("pool_offline", "the storage pool of a disk is offline on the node")
+POOL_NEARLY_FULL = DropReason(
+    "pool_nearly_full", "Ceph reports the storage pool of a disk as nearly full, so it takes no new or larger disk"
+)
 POOL_FULL = DropReason("pool_full", "the storage pool of a disk has too little room on the node")
 
 
@@ -39,14 +42,16 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
 def _of_pools(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Drops:
     missing = frame.mask([])
     offline = missing.copy()
+    nearly_full = missing.copy()
     full = missing.copy()
     for need in needs:
         short = stocks.short_of(query, frame, [need])
         if short.any():
             missing |= short & ~frame.supplies.declaring(need.name)
             offline |= short & stocks.offline(frame, [need])
+            nearly_full |= short & stocks.nearly_full(frame, need)
             full |= short
-    return (POOL_MISSING, missing), (POOL_OFFLINE, offline), (POOL_FULL, full)
+    return (POOL_MISSING, missing), (POOL_OFFLINE, offline), (POOL_NEARLY_FULL, nearly_full), (POOL_FULL, full)
 
 
 def _of_others(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Drops:
@@ -94,13 +99,14 @@ _DISK = {"data_disks": [{"name": "data", "size_gb": 10, "pool": "bulk"}]}
 _POOL = {"name": "pool/bulk", "total": 100, "used": 90, "shared": "storage/nfs"}
 _FULL = {"resources": [{**_POOL, "used": 91}]}
 _OFFLINE = {"resources": [{**_POOL, "total": 0}], "offline_pools": {"bulk": "it is not mounted"}}
+_NEARLY_FULL = {"resources": [{**_POOL, "total": 90}], "nearly_full_pools": ["bulk"]}
 _PEER = [{"name": "n2", **_FULL}]
 _ON_PEER = [{"uuid": "i1", "node": "n2", "holdings": [{"name": "pool/bulk", "amount": 10, "shared": "storage/nfs"}]}]
 _MOVE = {**_DISK, "reason": "migrate", "instance": "i1"}
 
 STAGE = Filter(
     order=17.5,
-    reasons=(UNDECLARED, OTHER_CORES, TOO_LITTLE, POOL_MISSING, POOL_OFFLINE, POOL_FULL),
+    reasons=(UNDECLARED, OTHER_CORES, TOO_LITTLE, POOL_MISSING, POOL_OFFLINE, POOL_NEARLY_FULL, POOL_FULL),
     drops=drops,
     figures=figures,
     capacity=True,
@@ -141,5 +147,7 @@ STAGE = Filter(
         Example("only another node has the pool", POOL_MISSING, _DISK, others=_PEER),
         Example("a move within a full shared pool", None, _MOVE, _FULL, others=_PEER, instances=_ON_PEER),
         Example("the same while it is offline here", POOL_OFFLINE, _MOVE, _OFFLINE, others=_PEER, instances=_ON_PEER),
+        Example("a new disk in a pool that is nearly full", POOL_NEARLY_FULL, _DISK, _NEARLY_FULL),
+        Example("a move within that pool", None, _MOVE, _NEARLY_FULL, others=_PEER, instances=_ON_PEER),
     ),
 )

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.model.errors import FleetError
 from fleet.names import SYSTEM
 from fleet.services.access.authentication import BARE_SECRET_RULE, FILE_KEY_PREFIX, hashed, is_bare_secret, matches
@@ -39,9 +39,9 @@ def ensure_admin_key(database: Database, path: Path, host: str) -> None:
         _log.warning("api.admin_key_readable", path=str(path), wanted="mode 0600")
     namespaces.ensure(database, SYSTEM)
     name = (FILE_KEY_PREFIX + host)[:63]
-    if any(matches(credential.key_hash, key) for credential in namespaces.credentials(database, SYSTEM, name)):
+    if any(matches(credential.key_hash, key) for credential in namespace_keys.credentials(database, SYSTEM, name)):
         return
-    if any(matches(key_hash, key) for key_hash in namespaces.tombstones(database)):
+    if any(matches(key_hash, key) for key_hash in namespace_keys.tombstones(database)):
         _log.warning("api.admin_key_revoked", path=str(path), remedy="remove the file and restart to get a new key")
     else:
-        namespaces.replace_key(database, SYSTEM, name, hashed(key), by=f"sf-api@{host}")
+        namespace_keys.replace_key(database, SYSTEM, name, hashed(key), by=f"sf-api@{host}")

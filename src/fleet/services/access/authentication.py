@@ -22,9 +22,10 @@ from argon2.exceptions import InvalidHashError, VerificationError
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
-from fleet.ledger.records import namespaces
-from fleet.ledger.records.namespaces import Credential, NamespaceView
-from fleet.ledger.records.secrets import shared
+from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.ledger.records.access.namespace_keys import Credential
+from fleet.ledger.records.access.namespaces import NamespaceView
+from fleet.ledger.records.access.secrets import shared
 from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
 from fleet.model.node_token import expiry_us
 from fleet.model.request import is_name
@@ -117,11 +118,11 @@ def matches(key_hash: str, key: str) -> bool:
 
 def find_bare(database: Database, namespace: str, secret: str) -> Credential | None:
     if namespace == SYSTEM:
-        for credential in namespaces.credentials(database, SYSTEM, "", pattern=f"{FILE_KEY_PREFIX}%"):
+        for credential in namespace_keys.credentials(database, SYSTEM, "", pattern=f"{FILE_KEY_PREFIX}%"):
             if matches(credential.key_hash, secret):
                 return credential
     owner = namespaces.get(database, namespace) or NamespaceView(namespace, created_at_us=0)
-    return namespaces.credential_with_hash(database, namespace, hashed_chosen(owner, secret))
+    return namespace_keys.credential_with_hash(database, namespace, hashed_chosen(owner, secret))
 
 
 def selector_of(key: str) -> str:
@@ -231,7 +232,7 @@ class Authenticator:
     def _find_named(self, namespace: str, key: str) -> Credential | None:
         candidates: list[Credential] = []
         if is_name(namespace) and len(key) <= KEY_CHARACTERS_MAX:
-            stored = namespaces.credentials(self.database, namespace, key.rpartition(".")[0])
+            stored = namespace_keys.credentials(self.database, namespace, key.rpartition(".")[0])
             candidates = [credential for credential in stored if credential.may_match(selector_of(key))]
         if not candidates:
             matches(_DUMMY_HASH, key[:KEY_CHARACTERS_MAX])
@@ -274,7 +275,7 @@ class Authenticator:
         return caller
 
     def _credential_of(self, claims: Mapping[str, Any]) -> Credential | None:
-        for credential in namespaces.credentials(self.database, claims["ns"], claims["key"]):
+        for credential in namespace_keys.credentials(self.database, claims["ns"], claims["key"]):
             if (credential.name, credential.created_at_us) == (claims["key"], claims["made"]):
                 return credential
         return None

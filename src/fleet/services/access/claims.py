@@ -13,9 +13,10 @@ from fleet.ledger.claims import claim_grants, claim_views, namespace_use
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import cluster_config, namespaces
-from fleet.ledger.records.idempotency import Keyed
-from fleet.ledger.records.instance_search import Position
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.instance_queries.instance_search import Position
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model import custom_resources, errors
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT
 from fleet.model.request import is_name

@@ -15,7 +15,8 @@ import redis
 from limits.storage import MemoryStorage, RedisStorage, Storage
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import events, namespaces
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
 from fleet.model.errors import FleetError, RateLimited
 from fleet.model.request import is_name
 from fleet.telemetry import get_logger

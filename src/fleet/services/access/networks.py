@@ -6,11 +6,11 @@ from itertools import islice
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.networks import allocation, changes, members, records, unknown_guests
+from fleet.ledger.networks import allocation, changes, members, records, second_names, unknown_guests
 from fleet.ledger.networks.members import Member
 from fleet.ledger.networks.records import StoredNetwork
-from fleet.ledger.records import namespaces
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.cluster_network import ClusterNetwork, RangeRoom
 from fleet.model.errors import NoSuch
 from fleet.model.input_errors import invalid, shown
@@ -70,12 +70,15 @@ def update(ctx: Context, caller: Caller, name: str, fields: Mapping[str, Any]) -
     _require_namespaces(ctx.database, set(new.namespaces).difference(old.namespaces))
     changes.update(ctx.database, name, fields, by=caller.by)
     view = _after_change(ctx, caller, name)
-    if view.room and view.room.used and old.range:
-        kept = [field for field in ("subnet", "gateway", "dns", "filter") if getattr(old, field) != getattr(new, field)]
-        if kept:
-            warning = f"the change of {' and '.join(kept)} applies only to new interfaces"
-            return replace(view, warnings=[*view.warnings, warning])
-    return view
+    if not (view.room and view.room.used and old.range):
+        return view
+    warnings = list(view.warnings)
+    kept = [field for field in ("subnet", "second_subnet", "filter") if getattr(old, field) != getattr(new, field)]
+    if kept:
+        warnings.append(f"the change of {' and '.join(kept)} applies only to new interfaces")
+    if old.gateways != new.gateways or old.dns != new.dns:
+        warnings.append("a guest gets the new gateway or name servers at its next start")
+    return replace(view, warnings=warnings)
 
 
 def delete(ctx: Context, caller: Caller, name: str) -> None:
@@ -129,6 +132,8 @@ def _obstacles(ctx: Context, network: ClusterNetwork) -> list[str]:
     if offers and not having:
         hint = suggestion(name, {other for offer in offers for other in offer.networks})
         warnings.append(f"no node has the network {name}{hint}")
+    if network.is_guarded and any(offer.other_names(name) for offer in offers):
+        warnings += [f"{found}; {second_names.REMEDY}" for found in second_names.of(ctx.database, name)]
     lacking = sorted({feature for offer in having for feature in missing_features(network, offer)})
     if lacking:
         warnings.append(f"nodes that lack the feature `{'` or `'.join(lacking)}` get no new guest on this network")

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.quotas import quota_counters, quota_limits
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespaces
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT, DECLARED_MAX, merged
 from fleet.model.errors import NoSuch
 from fleet.model.input_errors import invalid

@@ -9,7 +9,8 @@ from typing import Any, Final
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import records
-from fleet.ledger.records import cluster_config, request_history
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.history import request_history
 from fleet.model.backtest import BacktestRequest
 from fleet.model.gpu_inventory import GpuInventory, GpuRequest, owned_units
 from fleet.model.node import NodeState, Scheduling

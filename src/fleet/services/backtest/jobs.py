@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import backtests, cluster_config, request_history
-from fleet.ledger.records.backtests import Backtest, BacktestState
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.history import backtests, request_history
+from fleet.ledger.records.history.backtests import Backtest, BacktestState
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import Conflict, DatabaseUnavailable, NoSuch
 from fleet.services.access.authentication import Caller, require_admin

@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import backtests
+from fleet.ledger.records.history import backtests
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import FleetError, NoSuch
 from fleet.services.backtest.comparison import compare

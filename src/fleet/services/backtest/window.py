@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions, request_history
+from fleet.ledger.records.history import decisions, request_history
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import InvalidRequest, NotFound
 from fleet.model.input_errors import invalid

@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 
-from fleet.ledger.capacity.admission import BATCH_GROUP_NODES_MAX
+from fleet.ledger.capacity.admission import BATCH_TOPOLOGY_NODES_MAX
 from fleet.ledger.nodes.neighbours import Neighbour
-from fleet.ledger.records import watches
-from fleet.ledger.records.watches import PlacedInstance
+from fleet.ledger.records.instance_queries import watches
+from fleet.ledger.records.instance_queries.watches import PlacedInstance
 from fleet.model.neighbour_rules import NeighbourRules, Search
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import within_keys
@@ -19,7 +19,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.neighbours import Searches, records_of, searches_of
 from fleet.services.base.view_cache import DecisionView
 
-BUDGET = 2000  # for all creates of a namespace: their searches, committed neighbours, watchers and nodes of groups
+BUDGET = 2000  # for all creates of a namespace: their searches, committed neighbours, watchers and topologies' nodes
 STORED_BYTES_MAX = 64 * 1024  # the neighbours of one decision, so that a batch stays below `max_allowed_packet`
 
 
@@ -35,11 +35,11 @@ class BatchNeighbours:
     def around(self, view: DecisionView, request: PlacementRequest) -> DecisionView | None:
         """Add the neighbours of a create to a view. None: its rules cost too much for a batch."""
         frame = view.cluster.frame
-        group_sizes = [frame.nodes.labelled(label).largest_group for label in within_keys(request.placement_rules)]
-        if max(group_sizes, default=0) > BATCH_GROUP_NODES_MAX:
+        topology_sizes = [frame.nodes.labelled(label).largest_group for label in within_keys(request.placement_rules)]
+        if max(topology_sizes, default=0) > BATCH_TOPOLOGY_NODES_MAX:
             return None
         namespace = self._namespaces[request.namespace or ""]
-        namespace.budget -= sum(group_sizes)
+        namespace.budget -= sum(topology_sizes)
         watchers = namespace.watchers(request.tags) if request.tags and frame.config.enforce_neighbour_rules else []
         if watchers is None:
             return None

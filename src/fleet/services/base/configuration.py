@@ -8,7 +8,7 @@ from typing import Any
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import records
-from fleet.ledger.records import cluster_config
+from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, StrategyUnavailable
 from fleet.placement.stage import cluster_strategy

@@ -1,6 +1,6 @@
 """The dependencies of the services. `fleet.bootstrap` builds them once per process."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn
 
@@ -42,6 +42,7 @@ class Context:
     sleep: Callable[[float], None]
     uniform: Callable[[float, float], float]
     version: str
+    last_resorts: Collection[str] = ()  # cordoned nodes that count as open; only an evacuation sets them
     cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
     ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker

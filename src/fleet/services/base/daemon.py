@@ -61,7 +61,7 @@ class Notifier:
 class DaemonContext:
     options: argparse.Namespace
     environ: Mapping[str, str]
-    holder: str  # names this process in leases; fencing uses the lease's number
+    holder: str  # names this process in leases; writes are checked by the lease's number
     stop: threading.Event
     notifier: Notifier
     once: bool = False

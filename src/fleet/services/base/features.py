@@ -2,17 +2,24 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 
 
-def has_feature(db: Database, node_name: str | None, feature: Feature) -> bool:
+def feature_refusal(node: NodeView | None, feature: Feature) -> Conflict | None:
     """A node without a report passes: it is simulated, or has no guests yet."""
-    node = node_registry.get(db, node_name or "")
-    return node is None or node.worker is None or feature in node.worker.get("features", ())
+    if node is None or node.worker is None or feature in node.worker.get("features", ()):
+        return None
+    problem = f"the worker of the instance's node lacks the feature `{feature}`; upgrade it"
+    return Conflict(problem, feature=str(feature))
+
+
+def has_feature(db: Database, node_name: str | None, feature: Feature) -> bool:
+    return feature_refusal(node_registry.get(db, node_name or ""), feature) is None
 
 
 def require_feature(db: Database, node_name: str | None, feature: Feature) -> None:
-    if has_feature(db, node_name, feature):
-        return
-    raise Conflict(f"the worker of the instance's node lacks the feature `{feature}`; upgrade it", feature=str(feature))
+    refusal = feature_refusal(node_registry.get(db, node_name or ""), feature)
+    if refusal is not None:
+        raise refusal

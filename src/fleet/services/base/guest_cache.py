@@ -121,7 +121,7 @@ class GuestReader:
             **guest_needs(row.guest),
             "image_needs": self._image_needs[image_key],
         }
-        if self.guests_by_node.config.networks and not body.get("networks"):
+        if self.guests_by_node.config.needs_present_network and not body.get("networks"):
             nodes = self.guests_by_node.node_index
             offer = nodes.attributes[nodes.index[home]].offer or Offer()
             body["present_network"] = reported_network(row.guest) or offer.default_network

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import idempotency
-from fleet.ledger.records.idempotency import KeptAnswer, Keyed
+from fleet.ledger.records.requests import idempotency
+from fleet.ledger.records.requests.idempotency import KeptAnswer, Keyed
 from fleet.model.errors import Conflict, IdempotencyMismatch
 
 R = TypeVar("R")

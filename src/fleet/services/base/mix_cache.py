@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions
+from fleet.ledger.records.history import decisions
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.mix import Mix, Shape
 from fleet.placement.recent_requests import PER_NAMESPACE_MAX, REFRESH_SECONDS, RecentRequest, RecentRequests

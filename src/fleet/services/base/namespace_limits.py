@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import ceilings
+from fleet.ledger.records.access import ceilings
 from fleet.model.errors import RateLimited
 from fleet.model.rate_limits import RateLimits
 

@@ -12,8 +12,8 @@ from itertools import islice
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
 from fleet.ledger.nodes.neighbours import Neighbour
-from fleet.ledger.records import watches
-from fleet.ledger.records.watches import PlacedInstance
+from fleet.ledger.records.instance_queries import watches
+from fleet.ledger.records.instance_queries.watches import PlacedInstance
 from fleet.model.neighbour_rules import Tag
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.fleet_columns import FleetColumns
@@ -206,6 +206,10 @@ class TaggedInstances:
             return True  # another thread began a read after this call
         if read.is_cut_short:
             return False
+        if self._cursor.is_ahead_of(read.now_us):
+            self._cursor = Cursor()
+            self._loaded_at = float("-inf")
+            return self._update(called_at, fresh_since, rows_max)
         if reloads:
             thorough = True
             self.by_uuid = {}

@@ -7,11 +7,13 @@ from dataclasses import dataclass, replace
 from functools import reduce
 from typing import Generic, NamedTuple, TypeVar
 
+from fleet.ledger.capacity import departures
+from fleet.ledger.capacity.departures import Departure
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.ledger.plan import Growth
-from fleet.ledger.records import decisions
+from fleet.ledger.records.history import decisions
 from fleet.model.capacity import to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
@@ -23,7 +25,14 @@ from fleet.placement import stocks
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import CounterRow, LocalCharge, StorageUse
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.formats.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
+from fleet.placement.formats.record import (
+    append_taken,
+    encode_base,
+    encode_changes,
+    neighbour_bytes,
+    with_open,
+    with_stock,
+)
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.stage import uses_mix
 from fleet.services.base.configuration import Configuration
@@ -50,6 +59,10 @@ class Cursor:
 
     def since(self, *, thorough: bool) -> int:
         return self.thorough_us - rows.THOROUGH_OVERLAP_US if thorough else self.any_us - rows.QUICK_OVERLAP_US
+
+    def is_ahead_of(self, now_us: int) -> bool:
+        """Whether the clock has stepped back so far that even a thorough read would miss changes."""
+        return now_us < self.any_us - rows.THOROUGH_OVERLAP_US
 
     def advance(self, now_us: int, *, thorough: bool) -> None:
         self.any_us = max(self.any_us, now_us)
@@ -86,6 +99,13 @@ class DecisionView:
         frame, _ = stocks.taking(self.cluster.frame, at, growth.needs, growth.instance_uuid)
         changes = with_stock(self.changes, at, stocks.of_node(frame, at), int(frame.counter("limit_memory_mb")[at]))
         return DecisionView(ClusterView(frame), self.base_id, changes)
+
+    def with_open(self, names: Collection[str]) -> "DecisionView":
+        """Return the view in which these nodes are not cordoned."""
+        if not names:
+            return self
+        cluster = ClusterView(self.cluster.frame.with_open(names))
+        return replace(self, cluster=cluster, changes=with_open(self.changes, names))
 
     def among(self, neighbours: InstanceIndex) -> "DecisionView":
         frame = self.cluster.frame.with_instances(neighbours)
@@ -160,6 +180,8 @@ class ViewCache:
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
         self._storage_reads: dict[str, tuple[int, StorageUse]] = {}  # by name: the latest read, and what it found
+        self._departures: set[Departure] = set()  # those of the last read, which the records include
+        self._departures_us = 0
         self._holds: Mapping[int, tuple[str, ...]] = {}
         self._holds_read = 0
         self._gpus = _OnDemand[GpuInventory](self._cluster.update_gpus)
@@ -257,6 +279,9 @@ class ViewCache:
         thorough = fresh_since is not None and self._thorough_at < fresh_since
         if thorough or not self._is_recent(self._quick_at):
             self._read_counters(thorough=thorough)
+            self._reload_if_behind()  # that read may have found that the clock has stepped back
+        if fresh_since is not None:
+            self._read_departures()
         if gpus:
             self._read_part(self._gpus, rows.gpus_changed, thorough=fresh_since is not None)
         if supplies:
@@ -289,6 +314,7 @@ class ViewCache:
                 self._cursor.advance(self._samples_us, thorough=True)
                 self._gpus.cursor.advance(self._samples_us, thorough=True)
                 self._supplies.cursor.advance(self._samples_us, thorough=True)
+                self._departures_us = self._samples_us
                 self._thorough_at = max(self._thorough_at, now)
             self._loaded_at = self._samples_at = now
         return True
@@ -298,6 +324,8 @@ class ViewCache:
         read = next(self._read_numbers)
         changed = rows.changed(self._db, self._cursor.since(thorough=thorough))
         with self._lock:
+            if self._cursor.is_ahead_of(changed.now_us):
+                self._follow_clock_back(changed.now_us)
             counters = {
                 row[0]: row
                 for row in changed.rows
@@ -332,12 +360,38 @@ class ViewCache:
                 self._cursor.advance(changed.now_us, thorough=True)
                 self._thorough_at = max(self._thorough_at, now)
 
+    def _follow_clock_back(self, now_us: int) -> None:
+        """Otherwise reads would miss all changes, and new samples would seem stale, until the clock has caught up."""
+        self._cursor = Cursor()
+        self._gpus.cursor = Cursor()
+        self._supplies.cursor = Cursor()
+        self._cluster.now_us = now_us
+        self._loaded_at = float("-inf")
+
+    def _read_departures(self) -> None:
+        """Correct the samples of the nodes that a guest has left. Only a refusal needs that, so no other read pays."""
+        with self._lock:
+            known = self._departures
+            since_us = self._departures_us - rows.THOROUGH_OVERLAP_US
+            read_at_us = self._cursor.any_us
+        recent = departures.recent(self._db, since_us)
+        if new := recent - known:
+            node_ids = departures.concerned_nodes(self._db, new)
+            read = next(self._read_numbers)
+            self._take_records(read, rows.some(self._db, node_ids))
+        with self._lock:
+            self._departures = recent
+            self._departures_us = read_at_us
+
     def _read_part(
         self, part: _OnDemand[T], read_changes: Callable[[Database, int], rows.StockChanges[T]], *, thorough: bool
     ) -> None:
         now = self._elapsed()
         read = next(self._read_numbers)
         changed = read_changes(self._db, part.cursor.since(thorough=thorough))
+        if part.cursor.is_ahead_of(changed.now_us):  # a slow read has advanced it after `_follow_clock_back`
+            part.cursor = Cursor()
+            changed = read_changes(self._db, part.cursor.since(thorough=thorough))
         with self._lock:
             latest = {
                 node_id: value

@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import disk_snapshots, images, instances, snapshot_hosts
+from fleet.ledger.records import images, instances
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import DEFAULT_POOL

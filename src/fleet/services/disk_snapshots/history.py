@@ -2,17 +2,17 @@
 
 from typing import NamedTuple
 
-from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import descents, disk_snapshots
-from fleet.ledger.records.descents import StoredDescent
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import descents, disk_snapshots, history_clock
+from fleet.ledger.records.snapshots.descents import StoredDescent
 from fleet.model import descent, disk_identity
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
-from fleet.model.operation import ONLY_DISKS, StoredOperation
+from fleet.model.operation import StoredOperation
+from fleet.model.operation_params import RestoreParams
 from fleet.model.request import InstanceRequest
 
 
@@ -70,18 +70,19 @@ def inherited_from(db: Database, snapshot_uuid: str | None) -> Descent:
 
 def after_replacement(db: Database, instance_uuid: str, snapshot_uuid: str | None) -> StoredDescent:
     """Return the descent of the disk that the instance has just got: from that snapshot, or else from its image."""
-    moment_us = now_us(db)
+    moment_us = history_clock.next_moment_us(db, instance_uuid)
     return StoredDescent(descent.new_disk(instance_uuid, moment_us, inherited_from(db, snapshot_uuid)), moment_us)
 
 
 def after_restore(db: Database, instance: InstanceView, restore: StoredOperation) -> StoredDescent:
-    snapshot_uuid = restore.params["snapshot"]
-    if ONLY_DISKS not in restore.params:
+    params = RestoreParams.of(restore.params)
+    snapshot_uuid = params.snapshot
+    if params.only_disks is None:
         return after_replacement(db, instance.uuid, snapshot_uuid)
-    moment_us = now_us(db)
+    moment_us = history_clock.next_moment_us(db, instance.uuid)
     kept = descent.until(descent_of(db, instance, but=restore.uuid).descent, moment_us)
     restored = inherited_from(db, snapshot_uuid)
-    inherited = descent.mixed(restored, kept) if ROOT in restore.params[ONLY_DISKS] else descent.mixed(kept, restored)
+    inherited = descent.mixed(restored, kept) if ROOT in params.only_disks else descent.mixed(kept, restored)
     return StoredDescent(descent.new_disk(instance.uuid, moment_us, inherited), moment_us)
 
 
@@ -96,5 +97,6 @@ def ids_after_create(db: Database, instance_uuid: str, request: InstanceRequest)
 
 def after_fork(db: Database, fork_uuid: str, source: InstanceView) -> StoredDescent:
     """The source's later operations wait for the fork, so it still has the disk that was copied."""
-    inherited = descent.until(descent_of(db, source).descent, now_us(db))
+    copied_at_us = history_clock.next_moment_us(db, source.uuid)
+    inherited = descent.until(descent_of(db, source).descent, copied_at_us)
     return StoredDescent(descent.new_disk(fork_uuid, inherited=inherited), 0)

@@ -9,7 +9,6 @@
 An import that receives nothing for `IMPORT_IDLE_SECONDS_MAX` no longer counts, and `catalogue.tidy` removes its files.
 """
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -18,13 +17,14 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
-from fleet.ledger.records import disk_snapshots, images
-from fleet.ledger.records.disk_snapshots import Adding
+from fleet.ledger.records import images
+from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.model.descent import new_disk
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, NameTaken, NotFound
-from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
+from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, without_file
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, checks, limits
 from fleet.services.disk_snapshots.sharing import proven_store
@@ -108,16 +108,7 @@ def _image_of(ctx: Context, wanted: NewImport) -> Image:
 
     It is stored as a removed image, and all imports that boot in the same way share it.
     """
-    name = f"imported-{wanted.arch}"
-    return Image(
-        id=ctx.new_uuid(),
-        name=name,
-        format=ImageFormat.QCOW2,
-        arch=wanted.arch,
-        min_disk_gb=1,
-        file=ImageFile(hashlib.sha256(name.encode()).hexdigest(), size_bytes=0),
-        firmware=wanted.firmware,
-    )
+    return without_file(ctx.new_uuid(), IMPORTED_PREFIX + wanted.arch, wanted.arch, wanted.firmware)
 
 
 def _is_repeat(new: DiskSnapshot, earlier: DiskSnapshot) -> bool:

@@ -11,7 +11,8 @@ The size of the store is what its snapshots use plus what is free for more. Othe
 
 from dataclasses import dataclass
 
-from fleet.ledger.records import disk_snapshots, namespaces
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.units import GIB

@@ -7,9 +7,11 @@ from typing import Any, Final
 from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
-from fleet.ledger.records import disk_snapshots, images, namespaces
-from fleet.ledger.records.disk_snapshots import Adding
+from fleet.ledger.records import images
+from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest

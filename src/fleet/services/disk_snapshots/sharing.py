@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from fleet.ledger.records import disk_snapshots, snapshot_hosts
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
 from fleet.model.disk_snapshot import DiskSnapshotState
 from fleet.model.errors import Conflict
 from fleet.services.base.context import Context

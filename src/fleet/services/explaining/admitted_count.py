@@ -15,7 +15,7 @@ from fleet.placement.explain.shape_count import UNBOUNDED, Locking, ShapeCount
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.services.base.context import Context
-from fleet.services.operations import joining
+from fleet.services.operations.creation import joining
 from fleet.services.scheduling.survival_forecast import SurvivalForecast
 
 PROVEN_MAX: Final = 200  # instances; each takes a decision and a proof

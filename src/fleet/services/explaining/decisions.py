@@ -9,8 +9,9 @@ import numpy as np
 
 from fleet.ledger.capacity import charge_export
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions, instances
-from fleet.ledger.records.decisions import DecisionRow, DecisionSummary
+from fleet.ledger.records import instances
+from fleet.ledger.records.history import decisions
+from fleet.ledger.records.history.decisions import DecisionRow, DecisionSummary
 from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request

@@ -6,8 +6,8 @@ from dataclasses import replace
 from fleet.model.disks import Disk, with_root
 from fleet.services.base.context import Context
 from fleet.services.explaining.explain import explain_request
-from fleet.services.operations.disk_move_requests import answer_for, check_move
-from fleet.services.operations.disk_requests import ChangingDisk, DiskRequest, check
+from fleet.services.operations.disks.disk_move_requests import answer_for, check_move
+from fleet.services.operations.disks.disk_requests import ChangingDisk, DiskRequest, check
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.disk_admission import disk_refusal, growth_request
 from fleet.services.scheduling.place import Refusal

@@ -1,45 +1,42 @@
-"""Dry runs: where a request would go, and how many of a shape fit. Both check the payer (a claim or the cluster)."""
+"""Dry runs: where a request would go, and whether its payer (a claim or the cluster) would admit it."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-import numpy as np
-
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.nodes import abilities
-from fleet.ledger.records import instance_names, watches
+from fleet.ledger.records import operations
+from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.model import closed_pools, custom_resources
 from fleet.model.admission import Stage
-from fleet.model.ceilings import under_ceilings
 from fleet.model.decision import Decision
-from fleet.model.errors import Conflict, NeedsStop, RangeFull
+from fleet.model.errors import Conflict, FleetError, NeedsStop, RangeFull
 from fleet.model.guest_warnings import guest_warnings
-from fleet.model.input_errors import invalid
+from fleet.model.lifecycle import OperationKind
 from fleet.model.neighbour_rules import warnings_of
-from fleet.model.request import InstanceRequest, PlacementRequest, Reason, with_pools
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.placement.cause import undeclared_resource, unknown_pool
 from fleet.placement.choice import as_tried
 from fleet.placement.explain.counterfactuals import Remedy, search
 from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse
-from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.receivers import Way, receivers, surviving_pools, way_after_loss
-from fleet.placement.query import PlacementQuery, on_other_networks
+from fleet.placement.query import on_other_networks
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
-from fleet.services.explaining import admitted_count
-from fleet.services.operations import addresses, hardware_moves, joining
-from fleet.services.operations.migration_destinations import (
+from fleet.services.operations.acceptance import refusal_of, require_accepted
+from fleet.services.operations.changes.refit import refit_of
+from fleet.services.operations.creation import addresses, joining
+from fleet.services.operations.creation.new_instance import placement_request, with_image
+from fleet.services.operations.moves import hardware_moves
+from fleet.services.operations.moves.migration_destinations import (
     ONLY_ADMIN_NAMES_NODE,
     allowed_destinations,
     resize_destinations,
 )
-from fleet.services.operations.new_instance import placement_request, with_image
-from fleet.services.operations.refit import refit_of
-from fleet.services.operations.submit import require_no_rescue
+from fleet.services.operations.obstacles import Situation
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
 from fleet.services.scheduling.advice import command_of, scenario_now
 from fleet.services.scheduling.reschedule import leaving_request, resize_request
@@ -77,7 +74,8 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     explanation = explain_request(ctx, placement, seed)
     of_tags = misspellings.tag_warnings(ctx, namespace, request)
-    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_tags))
+    of_addresses = joining.address_warnings(ctx, request)
+    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_addresses, *of_tags))
 
 
 def explain_again(
@@ -99,10 +97,18 @@ def explain_again(
     """Explain a move, or a resize to the amounts in `target`. Raises as `reschedule.subject` does."""
     refit = None
     obstacle = None
+    only_warns = False
+    queue = () if as_stopped else operations.unfinished(ctx.database, instance_uuid)
     subject = reschedule.subject(ctx, instance_uuid, as_stopped=as_stopped)
-    require_no_rescue(subject.instance)
+    situation = Situation(ctx.database, subject.instance, queue)
+    if subject.instance.rescue is not None:  # its charge includes a temporary disk, so no figure would hold
+        require_accepted(OperationKind.RESIZE, situation)
     if reason is Reason.RESIZE:
         view = subject.instance
+        refusal = refusal_of(OperationKind.RESIZE, situation)
+        obstacle = _in_words(refusal)
+        # Ansible's check mode asks about a guest that its real run would first start or stop.
+        only_warns = isinstance(refusal, NeedsStop)
         size = view.size._replace(**(target or {}))
         require_declared(ctx.database, "custom_resources", resources or {}, known=view.custom_resources)
         amounts = custom_resources.resized(view.custom_resources, resources or {})
@@ -128,25 +134,31 @@ def explain_again(
     elif reason is Reason.MIGRATE:
         try:
             allowed = allowed_destinations(ctx, subject.instance, node, None, replaces_devices=replaces_devices)
-        except NeedsStop as conflict:  # this answer cannot vouch for its advice
-            obstacle = conflict.problem
         except Conflict as conflict:  # where it would fit is still worth knowing
-            obstacle = conflict.detail
+            obstacle = _in_words(conflict)
         else:
+            obstacle = _in_words(refusal_of(OperationKind.MIGRATE, situation))
             if allowed is not None and node is None and request.destinations is None:
                 request = request.model_copy(update={"destinations": list(allowed)})
     request = _among_receivers(ctx, subject.node, request)
     explanation = explain_request(
         ctx, request, None, names_destinations=destinations is not None, advises=not as_stopped
     )
+    if obstacle is not None:
+        what = "a resize" if reason is Reason.RESIZE else "a migration"
+        warnings = (f"{what} is refused: {obstacle}", *explanation.warnings)
+        return replace(explanation, warnings=warnings, obstacle=None if only_warns else obstacle)
     if refit is not None:
         return replace(explanation, warnings=(*refit.warnings(names_addresses=names_nodes), *explanation.warnings))
-    if obstacle is not None:
-        warnings = (f"a migration is refused: {obstacle}", *explanation.warnings)
-        return replace(explanation, warnings=warnings, obstacle=obstacle)
     if reason is not Reason.RESIZE and (data_lost := hardware_moves.data_left_behind(ctx.database, subject.instance)):
         return replace(explanation, warnings=(data_lost, *explanation.warnings))
     return explanation
+
+
+def _in_words(refusal: FleetError | None) -> str | None:
+    if isinstance(refusal, NeedsStop):  # an explanation cannot vouch for the advice to stop
+        return refusal.problem
+    return None if refusal is None else refusal.detail
 
 
 def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> PlacementRequest:
@@ -175,11 +187,9 @@ def explain_request(
     verdict = rehearse(scenario, explain=True)
     decision = as_tried(verdict.decision, scenario.failing)
     charged_to = _charged_to(scenario, verdict)
-    if not verdict.is_admitted:
-        command = replace(command_of(ctx, scenario), names_destinations=names_destinations)
-        return Explanation(decision, charged_to, search(scenario, command, verdict) if advises else ())
-    first = int(decision.ranked_indices[0])
-    if request.reason is Reason.CREATE:
+    # A create takes its addresses after its node, and before it meets its quota, its claim and the cluster.
+    if request.reason is Reason.CREATE and (verdict.is_admitted or verdict.denial is not None):
+        first = int(decision.ranked_indices[0])
         error = joining.foreseen_refusal(ctx, request.namespace or "", request, frame.nodes.attributes[first].offer)
         elsewhere = on_other_networks(request, frame, first) if isinstance(error, RangeFull) else None
         if elsewhere is not None:
@@ -188,6 +198,10 @@ def explain_request(
                 return explanation
         if error is not None:
             return Explanation(decision, {**charged_to, "refuses": {"code": error.code, "detail": error.detail}}, ())
+    if not verdict.is_admitted:
+        command = replace(command_of(ctx, scenario), names_destinations=names_destinations)
+        return Explanation(decision, charged_to, search(scenario, command, verdict) if advises else ())
+    first = int(decision.ranked_indices[0])
     warnings = _broken_constraints(ctx, request, frame, first)
     warnings += nothing_to_boot.warnings(request, frame.nodes.attributes[first])
     warnings += misspellings.image_warnings(ctx, request, frame.nodes)
@@ -232,84 +246,3 @@ def _charged_to(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
         "dimensions": [figure.as_dict() for figure in figures],
         "refuses": refuses,
     }
-
-
-@dataclass(frozen=True, slots=True)
-class Capacity:
-    frame: FleetColumns
-    found: ShapeCount
-    charged_to: dict[str, Any]
-    proven: admitted_count.ProvenCount | None = None  # under `SURVIVE=node`
-    by_ranges: admitted_count.RangeCount | None = None
-
-    def summary(self) -> dict[str, Any]:
-        """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
-        found = self.found
-        payer = self.charged_to
-        total = int(self.found.counts.sum())
-        nodes = zip(found.bounds, np.bincount(found.bound).tolist(), strict=False)
-        bounded = [{"binds": name, "reason": reason, "nodes": count} for (name, reason), count in nodes if count]
-        bounded.sort(key=lambda entry: -entry["nodes"])
-        # Nodes on which something still fits take precedence.
-        fits = total
-        binds = min(bounded, key=lambda entry: bool(entry["reason"]))["binds"] if bounded else None
-        if found.reserve and found.reserve[0] < fits:
-            fits = found.reserve[0]
-            binds = f"failure_reserve {found.reserve[1]}"
-        if payer["fits"] is not None and payer["fits"] < fits:
-            fits = payer["fits"]
-            binds = f"{payer['payer']} {payer['binds']}"
-        if self.by_ranges is not None and self.by_ranges.fits < fits:
-            fits = self.by_ranges.fits
-            binds = f"range {self.by_ranges.network}"
-        fits_at_least = None
-        if self.proven is not None and self.proven.fits < fits:
-            if self.proven.is_complete:
-                fits = self.proven.fits
-                binds = "failure_reserve"
-            else:  # in a large fleet, the sums are far nearer to the truth than the number of proofs
-                fits_at_least = self.proven.fits
-        return {
-            "fits": fits,
-            "fits_at_least": fits_at_least,
-            "binds": binds,
-            "on_nodes": total,
-            "nodes": len(self.frame),
-            "nodes_with_room": int(np.count_nonzero(found.counts)),
-            "bounded": bounded,
-            "charged_to": payer,
-        }
-
-    def nodes(self, after: int, limit: int) -> list[dict[str, Any]]:
-        """Return a page of nodes, ordered by falling count and then by name."""
-        found = self.found
-        node_index = self.frame.nodes
-        page = []
-        for at in np.lexsort((node_index.name_rank, -found.counts))[after : after + limit]:
-            binds, reason = found.bounds[found.bound[at]]
-            page.append({"node": node_index.names[at], "fits": int(found.counts[at]), "binds": binds, "reason": reason})
-        return page
-
-
-def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
-    config = ctx.configuration()
-    shape = under_ceilings(shape, ctx.namespace_limits.ceilings(namespace))
-    shape = with_pools(shape, config.new_disks_pool)
-    ctx.configuration.follow_networks()
-    shape = joining.resolved(ctx, namespace, shape)
-    request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
-    scenario = scenario_now(ctx, request)
-    frame = scenario.frame
-    query = PlacementQuery.of(request, frame)
-    if problem := undeclared_resource(query, frame):
-        raise invalid("resource", problem)
-    if misspelled := unknown_pool(query, frame):
-        field, problem = misspelled
-        raise invalid("pool" if field == "pool" else "data_disk", problem)
-    found = count_shape(request, frame)
-    by_ranges = admitted_count.by_ranges(ctx, request, frame, found)
-    by_sums = Capacity(frame, found, admitted_count.by_payer(scenario, found.locking), by_ranges=by_ranges)
-    if frame.config.survive == "none":
-        return by_sums
-    most = by_sums.summary()["fits"]
-    return replace(by_sums, proven=admitted_count.without_stranding(scenario, most))

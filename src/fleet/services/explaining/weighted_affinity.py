@@ -5,7 +5,7 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.ledger.records.instance_search import Position
+from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.model.affinity import parse_affinity
 from fleet.model.errors import InvalidRequest
 

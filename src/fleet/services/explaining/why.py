@@ -5,9 +5,10 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import BaseModel
 
-from fleet.ledger.records import decisions, events
-from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter, EventView
+from fleet.ledger.records.history import decisions
+from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.json_schemas import IsoTime
 from fleet.model.lifecycle import Origin

@@ -99,6 +99,12 @@ class ImageStore:
         with file:
             return hashlib.file_digest(file, "sha256").hexdigest() == sha256
 
+    def date_after(self, sha256: str, moment_us: int) -> None:
+        """Make a stored file newer than this time of the database, whatever this host's clock shows."""
+        with suppress(FileNotFoundError):  # nodes fetch it from its URL
+            if self.path(sha256).stat().st_mtime_ns // 1000 < moment_us:
+                os.utime(self.path(sha256), ns=(moment_us * 1000, moment_us * 1000))
+
     def files(self) -> list[Path]:
         return [path for path in files_in(self.folder) if _SHA256.fullmatch(path.name)]
 

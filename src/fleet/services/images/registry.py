@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.ledger.records import images
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
@@ -96,6 +96,10 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             # A concurrent addition of the same file may have failed and deleted it.
             kept = zip(sources, image.files, strict=False)
             _require_files(store, {field: kept_file.sha256 for field, kept_file in kept if not kept_file.url})
+            # A ledger that is restored from before this addition must not apply an earlier removal to the files.
+            removals_us = images.removal_times_us(ctx.database)
+            for image_file in image.files:
+                store.date_after(image_file.sha256, removals_us.get(image_file.sha256, 0))
             with store.registering(image_file.sha256 for image_file in image.files):
                 return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:

@@ -6,7 +6,7 @@ from typing import Any
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.nodes.node_tokens import NodeTokenView
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.errors import NotFound
 from fleet.services.access.authentication import Caller, hashed_token, node_token, require_admin
 from fleet.services.base.idempotency import RetryKey, once_secret

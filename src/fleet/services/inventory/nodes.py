@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes, node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model import custom_resources as resources
 from fleet.model import storage_pools
 from fleet.model.cluster_config import ClusterConfig

@@ -13,6 +13,14 @@ from fleet.model.storage_pools import METRIC, POOLS_MAX, PoolSample, pools_in
 
 CAUSE_CHARACTERS_MAX: Final = 1000
 ADDRESSES_MAX: Final = 64
+FLAGS: Final = (
+    "is_full",
+    "is_nearly_full",
+    "has_declared_total",
+    "has_undeletable",
+    "has_data_pool",
+    "has_mirrored_disks",
+)
 
 
 def pools_problem(reported: Any) -> str | None:
@@ -52,8 +60,9 @@ def _sharing_problem(pool: PoolSample) -> str | None:
             return f"{field} must be empty, or match {pattern}"
     if pool.identity and not pool.storage:
         return "an identity needs a storage"
-    if any(type(getattr(pool, flag)) is not bool for flag in ("is_full", "has_declared_total")):
-        return "is_full and has_declared_total must be true or false"
+    for flag in FLAGS:
+        if type(getattr(pool, flag)) is not bool:
+            return f"{flag} must be true or false"
     addresses = pool.client_addresses
     if type(addresses) not in {list, tuple} or len(addresses) > ADDRESSES_MAX or not all(map(_is_address, addresses)):
         return f"client_addresses must be a list of at most {ADDRESSES_MAX} IP addresses"

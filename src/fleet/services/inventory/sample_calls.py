@@ -7,13 +7,17 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
 from fleet.ledger.nodes import outages, samples
-from fleet.ledger.records import cluster_config, operations, usage
+from fleet.ledger.records import operations
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.history import usage
 from fleet.model import recovery_pace, storage_pools
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
+from fleet.model.labels import is_label
+from fleet.model.network import NODE_NETWORKS_MAX
 from fleet.model.resources import AMOUNT_MAX
-from fleet.model.sample import HARDWARE_PROBLEMS, SampleIn
+from fleet.model.sample import HARDWARE_PROBLEMS, OFFLINE_NETWORKS, SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
@@ -65,6 +69,7 @@ class SampleReport:
     guest_memory: dict[str, tuple[Kibibytes, Kibibytes]]  # resident and allocated, by instance
     hardware_problems: tuple[str, ...] = ()  # no metric yet: an earlier API refuses a sample with an unknown list
     pools: Any = None  # likewise; `_with_checked_pools` validates them
+    offline_networks: tuple[str, ...] = ()  # no metric yet: the VLANs of one port can exceed the length of a text
     guest_loads: Any = None  # a `GuestLoad` for each uuid; `ledger/nodes/loads.py` checks them
     identified_pools: dict[str, Any] | None = None  # they replace their entries in `pools`; see `pool_fields`
 
@@ -106,6 +111,11 @@ def _with_checked_pools(sample: SampleIn, report: SampleReport) -> SampleIn:
     return replace(sample, metrics={**sample.metrics, storage_pools.METRIC: pools})
 
 
+def _with_offline_networks(sample: SampleIn, report: SampleReport) -> SampleIn:
+    names = [name for name in report.offline_networks[:NODE_NETWORKS_MAX] if is_label(name)]
+    return replace(sample, metrics={**sample.metrics, OFFLINE_NETWORKS: ",".join(names)}) if names else sample
+
+
 def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
 
@@ -121,9 +131,10 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace:
 
     Return the seconds until the next sample if the caller `follows_pace`. compat(0.3.0): its nodes accept only None.
     """
-    taken = {
-        node_id: _with_checked_pools(_with_checked_hardware(report), report) for node_id, report in reports.items()
-    }
+    taken = {}
+    for node_id, report in reports.items():
+        checked = _with_checked_pools(_with_checked_hardware(report), report)
+        taken[node_id] = _with_offline_networks(checked, report)
     scope.require(*taken, *(sample.node_name for sample in taken.values()))
     try:
         waiting = operations.waiting(scope.db, taken)
@@ -150,3 +161,10 @@ def announce_stop(scope: NodeScope, node: str) -> None:
     """A daemon of the node stops on purpose. The worker makes this call too."""
     scope.require(node)
     outages.announce_stop(scope.db, node)
+
+
+@node_call("nodes.announce_shutdown", Lane.HEARTBEAT)
+def announce_shutdown(scope: NodeScope, node: str) -> None:
+    """The whole host shuts down or reboots, so its guests end too."""
+    scope.require(node)
+    outages.announce_shutdown(scope.db, node)

@@ -22,7 +22,7 @@ from fleet.services.leftovers import pools
 from fleet.services.leftovers.pools import PoolPlace
 from fleet.services.leftovers.questions import Inquiry
 from fleet.services.leftovers.stores import ImagePlace, SnapshotPlace
-from fleet.services.operations.submit import submit
+from fleet.services.operations.engine.submit import submit
 
 PARALLEL_PLACES: Final = 8
 PURGE_REQUESTED: Final = "leftover purge requested"

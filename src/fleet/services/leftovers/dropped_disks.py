@@ -12,7 +12,7 @@ from fleet.model.features import Feature
 from fleet.model.leftovers import AsideReason
 from fleet.services.base.context import NodeAccess
 from fleet.services.leftovers.questions import Inquiry
-from fleet.services.operations.submit import submit
+from fleet.services.operations.engine.submit import submit
 
 SET_ASIDE: Final = "dropped disk set aside"
 

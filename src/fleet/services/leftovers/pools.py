@@ -25,7 +25,7 @@ from fleet.model.leftovers import ASIDE_ORIGINS, AsideReason, Leftover, Leftover
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.services.leftovers.questions import Inquiry
-from fleet.services.operations import displaced_disks
+from fleet.services.operations.moves import displaced_disks
 
 _HAS_DISKS: Final = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
 
@@ -77,7 +77,7 @@ class PoolPlace:
                 instance_name=instance.name if instance else None,
                 namespace=instance.namespace if instance else None,
                 disks=entry.disks,
-                in_use=self._use(entry, instance, unfinished[uuid], domains),
+                in_use=self._use(entry, instance, unfinished[uuid], domains) or entry.obstacle,
             )
             found.append(leftover)
         return found
@@ -191,7 +191,7 @@ class PoolPlace:
         return None
 
     def _is_named_by(self, operation: OperationView, entry: PoolEntry) -> bool:
-        if displaced_disks.PUT_BACK in operation.params:
+        if operation.is_put_back:
             return entry.suffix in {"", displaced_disks.recorded_in(operation).suffix}
         if entry.suffix:
             return entry.suffix == AsideReason.EVACUATED.suffix(operation.uuid)

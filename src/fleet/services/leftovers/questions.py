@@ -17,7 +17,7 @@ from fleet.model.leftovers import ENTRY_NAME, UNMEASURED, Leftover, PoolEntry, P
 from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED
 from fleet.services.base.context import NodeAccess
-from fleet.services.operations.node_queries import Answer, ask_domains, ask_node
+from fleet.services.operations.node.node_queries import Answer, ask_domains, ask_node
 
 PAGES_MAX: Final = 2000
 PARALLEL_NODES: Final = 16

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
-from fleet.ledger.records import disk_snapshots
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.errors import Conflict
 from fleet.model.leftovers import Leftover, LeftoverId, LeftoverOrigin
 from fleet.services.base.context import Context

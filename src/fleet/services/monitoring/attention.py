@@ -1,18 +1,23 @@
-"""What needs attention now, for the admin or for one namespace. The conditions are those of the metrics and alerts."""
+"""The facts that need attention now, for the admin or for one namespace. `services/conditions` puts them into words."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final, Literal
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final, Literal
 
 from fleet.ledger.backup import history as backup_history
-from fleet.ledger.checks import troubles
+from fleet.ledger.checks import duplicate_addresses, troubles
+from fleet.ledger.checks.duplicate_addresses import DuplicateAddress
 from fleet.ledger.checks.halted_guests import HaltedGuest
-from fleet.ledger.checks.troubles import BrokenNode, NamedInstance
+from fleet.ledger.checks.troubles import BrokenNetwork, BrokenNode, NamedInstance, UndeletablePool
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.nodes.loads import PressedNode
-from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
-from fleet.ledger.records.snapshot_schedules import LateInstance
+from fleet.ledger.nodes.surveys import NodeInQuestion
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.control_plane import summaries
+from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
+from fleet.model.condition import CASES_MAX
 from fleet.model.lifecycle import OperationKind
 from fleet.services.monitoring import (
     exceeded_limits,
@@ -25,9 +30,10 @@ from fleet.services.monitoring import (
 from fleet.services.monitoring.exceeded_limits import ExceededLimit
 from fleet.services.monitoring.expiring import Expiry
 from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
-from fleet.services.monitoring.node_troubles import SHOWN_MAX, NodeTroubles
+from fleet.services.monitoring.node_troubles import NodeTroubles
 from fleet.services.operations.kinds import KINDS
 
+SHOWN_MAX: Final = 3  # in the fields of `GET /attention` that have one subject
 BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
 RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
 
@@ -49,12 +55,18 @@ class Failure:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attention:
     broken_nodes: Excerpt[BrokenNode]
+    broken_networks: Excerpt[BrokenNetwork]
+    nodes_in_question: Excerpt[NodeInQuestion]
+    undeletable_leftovers: Excerpt[UndeletablePool]
     pressed_nodes: Excerpt[PressedNode]
     instances_on_missing_nodes: Excerpt[NamedInstance]
     halted_guests: Excerpt[HaltedGuest]
     maintenance: MaintenanceTrouble | None
     failed_operations: Excerpt[Failure]
+    own_failures: Excerpt[Failure]  # those of operations that fleet began by itself
+    requested_failures: Excerpt[Failure]  # the others
     exceeded_limits: Excerpt[ExceededLimit]
+    duplicate_addresses: Excerpt[DuplicateAddress]
     broken_rules: int | None
     overdue_snapshots: Excerpt[LateInstance]
     seconds_without_backup: float | None
@@ -70,7 +82,7 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     is_reconciler_silent = sums is None or sums.age_seconds > RECONCILER_SILENT_SECONDS
     broken_rules = None if is_reconciler_silent else rule_check.last_count(db, namespace)
     guests = None if is_reconciler_silent else guest_troubles.stored(db)
-    failures = troubles.failures(db, namespace, SHOWN_MAX)
+    failures = troubles.failures(db, namespace)
     unknown: list[Unknown] = []
     if is_reconciler_silent:  # only the reconciler marks a node as missing
         unknown.append("missing_nodes")
@@ -80,23 +92,37 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         unknown.append("broken_rules")
     if guests is None:
         unknown.append("halted_guests")
-    nodes = NodeTroubles(Excerpt(), Excerpt())
+    nodes = NodeTroubles()
     stranded: Excerpt[NamedInstance] = Excerpt()
     stored_nodes = node_troubles.stored(db)
     if namespace is None:
         nodes = stored_nodes or node_troubles.find(db)
     elif stored_nodes is None or stored_nodes.broken.total:
-        stranded = troubles.on_missing_nodes(db, namespace, SHOWN_MAX)
+        stranded = troubles.on_missing_nodes(db, namespace, CASES_MAX)
+    duplicates = duplicate_addresses.known(db) if is_admin else []
+    own = [uuid for uuid in failures.uuids if uuid in failures.own]
+    requested = [uuid for uuid in failures.uuids if uuid not in failures.own]
+    described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]])
+
+    def excerpt_of(uuids: Sequence[str]) -> Excerpt[Failure]:
+        return Excerpt([described[uuid] for uuid in uuids[:CASES_MAX] if uuid in described], len(uuids))
+
     return Attention(
         broken_nodes=nodes.broken,
+        broken_networks=nodes.networks,
+        nodes_in_question=nodes.in_question,
+        undeletable_leftovers=nodes.undeletable,
         pressed_nodes=nodes.pressed,
         instances_on_missing_nodes=stranded,
         halted_guests=guests.seen_by(namespace) if guests else Excerpt(),
         maintenance=maintenance_troubles.find(db) if is_admin else None,
-        failed_operations=Excerpt(_described(db, failures.uuids), failures.total),
+        failed_operations=excerpt_of(failures.uuids),
+        own_failures=excerpt_of(own),
+        requested_failures=excerpt_of(requested),
         exceeded_limits=exceeded_limits.read(db, namespace),
+        duplicate_addresses=Excerpt(duplicates[:CASES_MAX], len(duplicates)),
         broken_rules=broken_rules,
-        overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),
+        overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, CASES_MAX),
         seconds_without_backup=_overdue_backup_seconds(db) if is_admin else None,
         expiring=expiring.read(db, served_certificate) if is_admin else Excerpt(),
         is_reconciler_silent=is_reconciler_silent,
@@ -104,11 +130,20 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     )
 
 
-def _described(db: Database, uuids: Sequence[str]) -> list[Failure]:
+def shortened(attention: Attention) -> Attention:
+    excerpts: dict[str, Any] = {}
+    for field in fields(attention):
+        value = getattr(attention, field.name)
+        if isinstance(value, Excerpt):
+            excerpts[field.name] = Excerpt(value.items[:SHOWN_MAX], value.total)
+    return replace(attention, **excerpts)
+
+
+def _described(db: Database, uuids: Sequence[str]) -> dict[str, Failure]:
     failed = operations.among(db, uuids)
     names = instances.names_by_uuid(db, {operation.instance_uuid for operation in failed})
-    return [
-        Failure(
+    return {
+        operation.uuid: Failure(
             uuid=operation.uuid,
             kind=operation.requested_kind,
             instance_uuid=operation.instance_uuid,
@@ -119,7 +154,7 @@ def _described(db: Database, uuids: Sequence[str]) -> list[Failure]:
             instead_of_retry=KINDS[operation.requested_kind].instead_of_retry,
         )
         for operation in failed
-    ]
+    }
 
 
 def _overdue_backup_seconds(db: Database) -> float | None:

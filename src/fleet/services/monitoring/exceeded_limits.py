@@ -8,11 +8,11 @@ from fleet.ledger.claims import claim_views
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.quotas import quota_counters
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.condition import CASES_MAX
 from fleet.model.quota import Quota
 from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.services.monitoring.node_troubles import SHOWN_MAX
 
 Kind = Literal["quota", "claim"]
 
@@ -37,7 +37,7 @@ def read(db: Database, namespace: str | None) -> Excerpt[ExceededLimit]:
 
 def store(db: Database, lease: leases.LeaderLease) -> None:
     found = _find(quota_counters.listing(db), claim_views.all_covering(db))
-    leases.fenced(db, lease, summaries.store, Subject.EXCEEDED_LIMITS, asdict(found))
+    leases.under_lease(db, lease, summaries.store, Subject.EXCEEDED_LIMITS, asdict(found))
 
 
 def _find(quotas: Iterable[Quota], claims: Iterable[claim_views.ClaimView]) -> Excerpt[ExceededLimit]:
@@ -48,7 +48,7 @@ def _find(quotas: Iterable[Quota], claims: Iterable[claim_views.ClaimView]) -> E
         sizes = {name: getattr(claim.limits, name) for name in CLUSTER_DIMENSIONS}
         found += _exceeded(claim.namespace, "claim", sizes, claim.used.as_dict())
         found += _exceeded(claim.namespace, "claim", claim.limit_resources, claim.used_resources)
-    return Excerpt(found[:SHOWN_MAX], len(found))
+    return Excerpt(found[:CASES_MAX], len(found))
 
 
 def _exceeded(

@@ -6,10 +6,11 @@ from typing import Final, Literal
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import NOW
-from fleet.ledger.records import expiries, leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.access import expiries
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.condition import CASES_MAX
 from fleet.services.monitoring import overview
-from fleet.services.monitoring.node_troubles import SHOWN_MAX
 
 NOTICE_SECONDS: Final = 30 * 86_400  # as in the alerts
 RENEW_SECONDS: Final = 300.0
@@ -52,24 +53,27 @@ def read(db: Database, served: Expiry | None = None) -> Excerpt[Expiry]:
             expiry.kind == "certificate" and expiry.host == served.host and expiry.expires_at_us <= served.expires_at_us
             for expiry in found
         )
+        is_listed = is_listed or Expiry("authority", None, served.expires_at_us) in found
         if not is_listed:
             found.append(served)
     found.sort(key=lambda expiry: (expiry.expires_at_us, expiry.host or ""))
-    return Excerpt(found[:SHOWN_MAX], len(found))
+    return Excerpt(found[:CASES_MAX], len(found))
 
 
 def store(db: Database, lease: leases.LeaderLease) -> None:
     """Call it after `overview.store_sums`, which counts the nodes."""
     sums = summaries.get(db, Subject.NODES)
     if sums is not None and sums.body["nodes"] > overview.SMALL_FLEET_NODES:
-        leases.fenced(db, lease, summaries.store, Subject.EXPIRING, {"items": list(map(asdict, _find(db)))})
+        leases.under_lease(db, lease, summaries.store, Subject.EXPIRING, {"items": list(map(asdict, _find(db)))})
 
 
 def _find(db: Database) -> list[Expiry]:
     issued = expiries.issued(db)
     dates: list[tuple[Kind, str | None, int | None]] = [("authority", None, expiries.first_authority(issued))]
-    for host, of_host in issued.items():
-        dates.append(("certificate", host, of_host.certificate))
+    for host, end in expiries.of_hosts(db, issued).items():
+        # A stock that ends with its authority needs that authority's command.
+        if host not in issued or end != issued[host].authority:
+            dates.append(("certificate", host, end))
     for node, of_node in expiries.sampled(db).items():
         dates.append(("node_token", node, of_node.token))
         # A node also reads the files of authorities, which need another command.

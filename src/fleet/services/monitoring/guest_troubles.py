@@ -3,16 +3,17 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.checks import halted_guests
 from fleet.ledger.checks.halted_guests import HaltedGuest
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
-from fleet.services.monitoring.node_troubles import SHOWN_MAX
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.condition import CASES_MAX
 
+OF_NAMESPACE_MIN: Final = 3
 RENEW_SECONDS_MIN: Final = 5.0
 RENEW_SECONDS_MAX: Final = 120.0
 AGE_SECONDS_MAX: Final = 5 * RENEW_SECONDS_MAX
@@ -20,24 +21,26 @@ AGE_SECONDS_MAX: Final = 5 * RENEW_SECONDS_MAX
 
 @dataclass(frozen=True, slots=True)
 class GuestTroubles:
-    latest: Sequence[HaltedGuest]  # at most `SHOWN_MAX` of each namespace
+    latest: Sequence[HaltedGuest]  # the first `CASES_MAX`, and at least some of each namespace
     by_namespace: Mapping[str, int]
 
     def seen_by(self, namespace: str | None) -> Excerpt[HaltedGuest]:
         if namespace is None:
-            return Excerpt(self.latest[:SHOWN_MAX], sum(self.by_namespace.values()))
+            return Excerpt(self.latest[:CASES_MAX], sum(self.by_namespace.values()))
         own = [guest for guest in self.latest if guest.namespace == namespace]
         return Excerpt(own, self.by_namespace.get(namespace, 0))
 
 
 def store(db: Database, lease: leases.LeaderLease) -> None:
     by_namespace = Counter[str]()
-    latest = []
+    latest: list[dict[str, Any]] = []
     for guest in halted_guests.listing(db):
         by_namespace[guest.namespace] += 1
-        if by_namespace[guest.namespace] <= SHOWN_MAX:
+        if len(latest) < CASES_MAX or by_namespace[guest.namespace] <= OF_NAMESPACE_MIN:
             latest.append(asdict(guest))
-    leases.fenced(db, lease, summaries.store, Subject.GUEST_TROUBLES, {"latest": latest, "by_namespace": by_namespace})
+    leases.under_lease(
+        db, lease, summaries.store, Subject.GUEST_TROUBLES, {"latest": latest, "by_namespace": by_namespace}
+    )
 
 
 def stored(db: Database) -> GuestTroubles | None:

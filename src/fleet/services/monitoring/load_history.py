@@ -20,8 +20,8 @@ from fleet.model.load import NODE_FRACTIONS, GuestLoad, NodeUse, reported_figure
 from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
 from fleet.services.base.context import Context
-from fleet.services.operations.node_queries import ask_node
-from fleet.services.operations.submit import require_machine
+from fleet.services.operations.node.node_queries import ask_node
+from fleet.services.operations.obstacles import require_machine
 
 POINTS_MAX: Final = 200
 UNIX_SECONDS_MAX: Final = 2**33

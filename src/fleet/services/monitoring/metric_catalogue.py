@@ -6,7 +6,7 @@ from fleet.ledger.capacity import admission, payer, release
 from fleet.ledger.checks import observed_domains, reconcile, reconcile_history
 from fleet.ledger.nodes import samples
 from fleet.services.access import failed_logins
-from fleet.services.operations import wait_queue
+from fleet.services.operations.creation import wait_queue
 from fleet.services.scheduling import placed_event, walk_events
 
 
@@ -59,13 +59,20 @@ GAUGES = (
     GaugeSpec("node_oom_kills", "Processes killed for memory since the host booted.", "processes", _NODE),
     GaugeSpec("node_emulated", "1 if the node has no KVM, and so emulates its guests.", YES, _NODE),
     GaugeSpec("node_storage_offline", "1 while the node's storage hangs or is not mounted.", YES, _NODE),
+    GaugeSpec(
+        "node_network_broken",
+        "1 while a bridge lacks its uplink or carrier, filters or NAT are lost, or a restricted bridge has two names.",
+        YES,
+        _NODE,
+    ),
+    GaugeSpec("node_undeletable_leftovers", "1 while a pool of the node has an `undeletable` leftover.", YES, _NODE),
     GaugeSpec("node_in_maintenance", "1 while the node is ready or returning in a maintenance.", YES, _NODE),
     GaugeSpec("node_storage_pool_offline", "1 while this further storage pool is offline.", YES, ("node", "pool")),
     GaugeSpec("node_fencing_failed", "1 after a failed fencing, until the node is dealt with.", YES, _NODE),
     GaugeSpec("node_not_recoverable", "1 if AUTO_EVACUATE would not recover the node.", YES, ("node", "reason")),
     GaugeSpec(
         "node_certificate_expiry_timestamp_seconds",
-        "First expiry among the node's certificates.",
+        "First expiry among the node's certificates. A stock counts with its end, unless its switch is overdue.",
         "seconds since 1970",
         _NODE,
     ),
@@ -104,11 +111,19 @@ GAUGES = (
         "Constraints that `fleet rules check` lists, as the reconciler last counted them.",
         "constraints",
     ),
+    GaugeSpec("scheduler_nodes_in_question", "Nodes that keep guests from booting since a restore.", "nodes"),
+    GaugeSpec("scheduler_duplicate_addresses", "IP and MAC addresses that several instances have.", "addresses"),
     GaugeSpec(
         "scheduler_guests_halted",
         "Guests that have panicked, are paused, are stopped with an error, or wait for a pool.",
         "instances",
         ("namespace",),
+    ),
+    GaugeSpec(
+        "fleet_condition",
+        "1 for each condition. `has_alert`: another alert covers its kind. `is_quiet`: it is muted, or planned.",
+        YES,
+        ("id", "kind", "severity", "has_alert", "is_quiet"),
     ),
     GaugeSpec(
         "scheduler_maintenance_trouble",
@@ -125,7 +140,7 @@ GAUGES = (
     GaugeSpec("scheduler_snapshot_bytes", "Size of the complete snapshots.", "bytes", ("namespace",)),
     GaugeSpec(
         "fleet_certificate_expiry_timestamp_seconds",
-        "First expiry among the certificates that the playbooks have issued to a host.",
+        "First end among a host's stocks of certificates, or the expiry that a server shows if its switch is overdue.",
         "seconds since 1970",
         ("host",),
     ),
@@ -140,6 +155,21 @@ GAUGES = (
     GaugeSpec("scheduler_operations_oldest_pending_age_seconds", "Oldest unfinished operation.", "seconds", ("kind",)),
     GaugeSpec("scheduler_operations_overdue_seconds", "Longest wait of a due operation.", "seconds", ("kind",)),
 )
+
+# After `guest_`, a name is that of a figure of `GuestLoad`. Prometheus has its own use for the label `instance`.
+_GUEST = ("namespace", "guest", "uuid", "node")
+_RATE = "bytes per second"
+GUEST_GAUGES = (
+    GaugeSpec("guest_cpus", "The guest's vCPUs.", "vCPUs", _GUEST),
+    GaugeSpec("guest_cpu_use", "Host threads that the guest uses.", "threads", _GUEST),
+    GaugeSpec("guest_cpu_wait", "Wait of its vCPUs for the host; the guest sees steal time.", "threads", _GUEST),
+    GaugeSpec("guest_memory_mb", "Its memory that is resident on the host.", "MiB", _GUEST),
+    GaugeSpec("guest_disk_read_bytes_per_second", "Reads from all its disks.", _RATE, _GUEST),
+    GaugeSpec("guest_disk_write_bytes_per_second", "Writes to all its disks.", _RATE, _GUEST),
+    GaugeSpec("guest_network_in_bytes_per_second", "Traffic to all its interfaces.", _RATE, _GUEST),
+    GaugeSpec("guest_network_out_bytes_per_second", "Traffic from all its interfaces.", _RATE, _GUEST),
+)
+GUESTS_TRUNCATED = GaugeSpec("fleet_guest_series_truncated", "Whether METRICS_GUESTS_MAX leaves guests out.", YES)
 
 _SERVER = ("server",)
 SERVER_UP = GaugeSpec("fleet_database_server_up", "Whether the server answered.", YES, _SERVER)

@@ -1,8 +1,8 @@
 """Prometheus metrics of the fleet. Each scrape reads the database, so all API processes give the same answer."""
 
 import threading
-from collections.abc import Iterator
-from itertools import product
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, product
 from math import inf
 from typing import SupportsFloat
 
@@ -11,16 +11,22 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from fleet.ledger.backup import history as backup_history
 from fleet.ledger.capacity import failure_reserve
-from fleet.ledger.checks import metrics_queries, reconcile_history
+from fleet.ledger.checks import duplicate_addresses, metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.gauge_columns import SampleCache
 from fleet.ledger.quotas import quota_counters
-from fleet.ledger.records import cluster_config, disk_snapshots, expiries, snapshot_hosts, snapshot_schedules, tasks
+from fleet.ledger.records.access import expiries
+from fleet.ledger.records.control_plane import cluster_config, conditions
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts, snapshot_schedules
+from fleet.ledger.records.task_state import tasks
+from fleet.model.condition import TRAITS, Condition
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
 from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
 from fleet.services.monitoring import guest_troubles, maintenance_troubles, node_metrics, rule_check
+from fleet.services.monitoring.guest_metrics import GuestGauges
 from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
 
 TASKS_MAX = 1000
@@ -32,15 +38,21 @@ Series = tuple[str, list[str], SupportsFloat | None]
 class Gauges:
     """Keep one for each process: it remembers which events it has counted, and which samples it has parsed."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(
+        self, database: Database, guests_max: int = 0, find_unstored: Callable[[], Iterable[Condition]] = list
+    ) -> None:
+        """`find_unstored` returns the conditions that keep the ledger from storing them."""
         self._database = database
+        self._find_unstored = find_unstored
+        self._guests = GuestGauges(database, guests_max) if guests_max else None
         self._events = EventCounts()
         self._samples = SampleCache(node_metrics.SAMPLED)
         self._lock = threading.Lock()
 
     def exposition(self) -> list[bytes]:
         """Return all metrics of the fleet in Prometheus's text format, in parts."""
-        return [*node_metrics.exposition(self._database, self._samples), generate_latest(self)]
+        parts = [*node_metrics.exposition(self._database, self._samples), generate_latest(self)]
+        return parts if self._guests is None else [*parts, generate_latest(self._guests)]
 
     def collect(self) -> list[Metric]:
         """Return the metrics that have no series for each node."""
@@ -49,7 +61,8 @@ class Gauges:
             for spec in GAUGES
             if spec not in node_metrics.NODE_GAUGES
         }
-        for name, labels, value in _series(self._database):
+        of_conditions = _conditions(self._database, self._find_unstored())
+        for name, labels, value in chain(_series(self._database), of_conditions):
             if value is not None:
                 gauges[name].add_metric(labels, float(value))
         with self._lock, self._database.read() as conn:
@@ -116,8 +129,20 @@ def _quotas(db: Database) -> Iterator[Series]:
             yield CAPACITY + "quota_used", [quota.namespace, dimension], quota.used[dimension]
 
 
+def _conditions(db: Database, unstored: Iterable[Condition]) -> Iterator[Series]:
+    present = {condition.id: condition for condition in unstored} | conditions.present(db)
+    muted = conditions.mutes(db) if present else {}
+    for condition in present.values():
+        has_alert = TRAITS[condition.kind].alert is not None
+        is_quiet = condition.is_planned or condition.id in muted
+        flags = [str(flag).lower() for flag in (has_alert, is_quiet)]
+        yield "fleet_condition", [condition.id, condition.kind, condition.severity, *flags], 1
+
+
 def _troubles(db: Database) -> Iterator[Series]:
     yield "scheduler_broken_constraints", [], rule_check.last_count(db)
+    yield "scheduler_duplicate_addresses", [], len(duplicate_addresses.known(db))
+    yield "scheduler_nodes_in_question", [], surveys.in_question(db, limit=1).total
     if guests := guest_troubles.stored(db):
         for namespace, count in guests.by_namespace.items():
             yield "scheduler_guests_halted", [namespace], count
@@ -127,6 +152,6 @@ def _troubles(db: Database) -> Iterator[Series]:
         yield "scheduler_snapshots_overdue", [namespace], count
     yield "fleet_backup_age_seconds", [], backup_history.seconds_without_backup(db)
     issued = expiries.issued(db)
-    for host, dates in issued.items():
-        yield "fleet_certificate_expiry_timestamp_seconds", [host], dates.certificate
+    for host, end in expiries.of_hosts(db, issued).items():
+        yield "fleet_certificate_expiry_timestamp_seconds", [host], end
     yield "fleet_authority_expiry_timestamp_seconds", [], expiries.first_authority(issued)

@@ -15,16 +15,19 @@ from fleet.model.figures import SHORTFALL_METRICS, known_figures, memory_shortfa
 from fleet.model.load import NodeLoad
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
+from fleet.model.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS
 from fleet.model.storage_pools import pool_of
 from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
 SAMPLED = frozenset(
-    {*NodeLoad._fields, *pressure.FLAGS.values(), *SHORTFALL_METRICS}
+    {*NodeLoad._fields, *pressure.FLAGS.values(), *SHORTFALL_METRICS, NETWORK_PROBLEM, UNDELETABLE_POOLS}
     | {"storage_offline", "certificate_expiry", "token_expiry", "memory_reserved_mb"}
 )
 """All that the gauges read from a sample."""
 
+# These gauges have a series only for a node whose sample has the metric.
+_TROUBLES = {"node_network_broken": NETWORK_PROBLEM, "node_undeletable_leftovers": UNDELETABLE_POOLS}
 _number: Callable[[float], str] = floatToGoString  # which has no annotations
 
 
@@ -62,6 +65,9 @@ def exposition(db: Database, samples: SampleCache | None = None) -> list[bytes]:
         add(sized["name"], *_counter_columns(sized))
         present = where(nodes, [not is_missing for is_missing in _equal(nodes["state"], NodeState.MISSING)])
         add(present["name"], *_load_columns(present["metrics"]))
+        for gauge, metric in _TROUBLES.items():
+            flags = [1 if metrics.get(metric) else None for metrics in present["metrics"]]
+            add(present["name"], Column(gauge, {}, flags))
         reasons = {name: obstacle.reason for name in names if (obstacle := obstacles.of(name))}
         for reason in sorted(set(reasons.values())):
             affected = [name for name in reasons if reasons[name] == reason]

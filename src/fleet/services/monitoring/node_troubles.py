@@ -1,36 +1,44 @@
 """The nodes that are out of order or under pressure. Finding them reads all nodes, so the reconciler stores them."""
 
-from dataclasses import asdict, dataclass
-from typing import Final
+from dataclasses import asdict, dataclass, field
 
 from fleet.ledger.checks import troubles
-from fleet.ledger.checks.troubles import BrokenNode
+from fleet.ledger.checks.troubles import BrokenNetwork, BrokenNode, UndeletablePool
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
-from fleet.ledger.nodes import loads
+from fleet.ledger.nodes import loads, surveys
 from fleet.ledger.nodes.loads import PressedNode
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.nodes.surveys import NodeInQuestion
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.condition import CASES_MAX
 from fleet.services.monitoring import overview
 
-SHOWN_MAX: Final = 3  # of each subject
 
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NodeTroubles:
-    broken: Excerpt[BrokenNode]
-    pressed: Excerpt[PressedNode]
+    broken: Excerpt[BrokenNode] = field(default_factory=Excerpt)
+    pressed: Excerpt[PressedNode] = field(default_factory=Excerpt)
+    networks: Excerpt[BrokenNetwork] = field(default_factory=Excerpt)
+    in_question: Excerpt[NodeInQuestion] = field(default_factory=Excerpt)
+    undeletable: Excerpt[UndeletablePool] = field(default_factory=Excerpt)
 
 
 def find(db: Database) -> NodeTroubles:
-    return NodeTroubles(troubles.broken_nodes(db, SHOWN_MAX), loads.pressed(db, SHOWN_MAX))
+    return NodeTroubles(
+        broken=troubles.broken_nodes(db, CASES_MAX),
+        pressed=loads.pressed(db, CASES_MAX),
+        networks=troubles.broken_networks(db, CASES_MAX),
+        in_question=surveys.in_question(db, CASES_MAX),
+        undeletable=troubles.undeletable_pools(db, CASES_MAX),
+    )
 
 
 def store(db: Database, lease: leases.LeaderLease) -> None:
     """Only for a large fleet. Call it after `overview.store_sums`, which counts the nodes."""
     sums = summaries.get(db, Subject.NODES)
     if sums is not None and sums.body["nodes"] > overview.SMALL_FLEET_NODES:
-        leases.fenced(db, lease, summaries.store, Subject.NODE_TROUBLES, asdict(find(db)))
+        leases.under_lease(db, lease, summaries.store, Subject.NODE_TROUBLES, asdict(find(db)))
 
 
 def stored(db: Database) -> NodeTroubles | None:
@@ -40,7 +48,14 @@ def stored(db: Database) -> NodeTroubles | None:
         return None
     broken = summary.body["broken"]
     pressed = summary.body["pressed"]
+    none = {"items": [], "total": 0}  # compat(0.4.0): its reconciler stores no other subject
+    networks = summary.body.get("networks", none)
+    in_question = summary.body.get("in_question", none)
+    undeletable = summary.body.get("undeletable", none)
     return NodeTroubles(
-        Excerpt([BrokenNode(**node) for node in broken["items"]], broken["total"]),
-        Excerpt([PressedNode(name, tuple(causes)) for name, causes in pressed["items"]], pressed["total"]),
+        broken=Excerpt([BrokenNode(**node) for node in broken["items"]], broken["total"]),
+        pressed=Excerpt([PressedNode(name, tuple(causes)) for name, causes in pressed["items"]], pressed["total"]),
+        networks=Excerpt([BrokenNetwork(name, problem) for name, problem in networks["items"]], networks["total"]),
+        in_question=Excerpt([NodeInQuestion(*node) for node in in_question["items"]], in_question["total"]),
+        undeletable=Excerpt([UndeletablePool(*pool) for pool in undeletable["items"]], undeletable["total"]),
     )

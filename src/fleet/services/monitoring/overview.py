@@ -8,8 +8,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_sums
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.nodes.node_sums import NodeSums
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject, Summary
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject, Summary
 
 NODES_SHOWN: Final = 6
 RENEW_SECONDS: Final = 5.0
@@ -49,5 +49,5 @@ def recent(db: Database, subject: Subject) -> Summary | None:
 
 
 def store_sums(db: Database, lease: leases.LeaderLease) -> None:
-    leases.fenced(db, lease, summaries.store, Subject.NODES, asdict(node_sums.read(db, NODES_SHOWN)))
-    leases.fenced(db, lease, summaries.store, Subject.CUSTOM_RESOURCES, node_sums.resources(db))
+    leases.under_lease(db, lease, summaries.store, Subject.NODES, asdict(node_sums.read(db, NODES_SHOWN)))
+    leases.under_lease(db, lease, summaries.store, Subject.CUSTOM_RESOURCES, node_sums.resources(db))

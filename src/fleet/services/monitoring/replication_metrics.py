@@ -3,6 +3,7 @@
 import math
 import threading
 import time
+from collections.abc import Mapping
 from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -31,21 +32,22 @@ class ReplicationGauges:
     def __init__(self, database: Database) -> None:
         self._urls = database.urls
         self._lock = threading.Lock()
-        self._gauges: list[Metric] = []
+        self._states: Mapping[str, replication.State] = {}
         self._read_at = -math.inf
 
-    def collect(self) -> list[Metric]:
-        if len(self._urls) == 1:
-            return []
+    def states(self) -> Mapping[str, replication.State]:
+        """A single server has no state worth asking for."""
         with self._lock:
-            if time.monotonic() - self._read_at >= KEPT_SECONDS:
-                self._gauges = self._read()
+            if len(self._urls) > 1 and time.monotonic() - self._read_at >= KEPT_SECONDS:
+                self._states = replication.read(self._urls)
                 self._read_at = time.monotonic()
-            return self._gauges
+            return self._states
 
-    def _read(self) -> list[Metric]:
+    def collect(self) -> list[Metric]:
+        states = self.states()
+        if not states:
+            return []
         gauges = {spec: GaugeMetricFamily(spec.name, spec.meaning, labels=spec.labels) for spec in REPLICATION_GAUGES}
-        states = replication.read(self._urls)
         members = replication.members_of(states)
         for server, state in states.items():
             gauges[SERVER_UP].add_metric([server], state is not None)

@@ -9,8 +9,10 @@ from fleet.ledger.checks import constraints
 from fleet.ledger.checks.constraints import Row
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.ledger.records import displaced_guests, instances, leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records import instances
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.ledger.records.task_state import displaced_guests
 from fleet.model.affinity import TagMatch
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.maintenance import IN_WAVE
@@ -57,7 +59,7 @@ def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) 
     """The count feeds an alert, so it leaves out the guests that are away only until their wave ends."""
     by_namespace = Counter(broken.namespace for broken in broken_constraints(db, config) if not broken.awaits_wave)
     body = {"count": by_namespace.total(), "by_namespace": by_namespace}
-    leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
+    leases.under_lease(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
 
 
 def last_count(db: Database, namespace: str | None = None) -> int | None:

@@ -7,8 +7,8 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject, Summary
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.summaries import Subject, Summary
 
 DIFFERENCES_KEPT_MAX: Final = 20
 
@@ -29,7 +29,7 @@ def store_if_due(db: Database, lease: leases.LeaderLease, interval_seconds: int)
         last_pass = reconcile_history.last(db) if previous.body["count"] else None
         if last_pass is None or last_pass.at_us <= previous.updated_at_us:
             return
-    leases.fenced(db, lease, summaries.store, Subject.VERIFICATION, _differences(db))
+    leases.under_lease(db, lease, summaries.store, Subject.VERIFICATION, _differences(db))
 
 
 def _differences(db: Database) -> dict[str, Any]:

@@ -1,20 +1,24 @@
 """The table of operation kinds. It is their only list: the API, the worker and recovery all read it.
 
-A kind's code is in two modules that have the name in its column `module`:
+A kind's code is in two modules. Its column `module` has `FOLDER.NAME`:
 
-| module                        | has                                                  | imported by         |
-|-------------------------------|------------------------------------------------------|---------------------|
-| `services/operations/NAME.py` | the request; `begin` and the other calls of its node | `begin.py`          |
-| `agent/NAME.py`               | `run`, which makes one attempt on the node           | `agent/dispatch.py` |
+| module                               | has                                                  | imported by         |
+|--------------------------------------|------------------------------------------------------|---------------------|
+| `services/operations/FOLDER/NAME.py` | the request; `begin` and the other calls of its node | `engine/begin.py`   |
+| `agent/NAME.py`                      | `run`, which makes one attempt on the node           | `agent/dispatch.py` |
 
+A long request has a module of its own, such as `resize_requests.py`.
 The column holds a name and not the modules, because these import the table, and `services` must not import `agent`.
+
+`accepts` and `waits_behind` say when a kind is refused. `obstacles.py` defines each obstacle, and `acceptance.py`
+applies the row.
 
 The operations of an instance run one at a time, in the order of their requests. Clean-ups are outside this queue.
 When a node is fenced or given up, `services/recovery` ends the queue of each of its instances without calling `undo`.
 Only deletes and moves get more care there.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
@@ -22,13 +26,14 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.model.disk_change import DISK_KINDS
-from fleet.model.errors import Conflict, RateLimited
-from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import DISKS_BEFORE, OperationView
-from fleet.services.operations import undo
+from fleet.model.features import Feature
+from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind
+from fleet.model.operation import OperationView
+from fleet.services.operations.engine import undo
+from fleet.services.operations.obstacles import Accepts, Obstacle
 
-OPEN_MAX: Final = 8  # operations in the queue of one instance
-RETRY_AFTER_SECONDS: Final = 30
+_ANY_STATE: Final = frozenset(InstanceState)
+UNDECIDED: Final = Accepts(verb="", states=_ANY_STATE, refused_by=frozenset(), feature=None)
 
 
 class Cancel(Enum):
@@ -41,38 +46,80 @@ class Cancel(Enum):
 class Kind:
     module: str
     begins_with_lease: bool = True  # False: the worker calls `begin` itself, after it has the lease
+    is_action: bool = False  # a user requests it for an existing instance
+    accepts: Accepts = UNDECIDED  # compat(0.4.0): its `Kind` lacks this. A test refuses the default in a row.
     cancel: Cancel
     undo: Callable[[Database, OperationView, str], Plan | None]  # for one that no worker holds
-    waits_behind: frozenset[OperationKind]
+    waits_behind: frozenset[OperationKind]  # any other open operation refuses it
+    joins_full_queue: bool = False
     instead_of_retry: str | None = None  # None: a failed one can be retried
     follows_guest: bool = False  # if it waits on a removed node that the guest has left; False: it ends
     lost_as: InstanceState | None = None  # if a fence ends it, the lost instance comes back in this state
+
+    @property
+    def agent_module(self) -> str:
+        return self.module.rpartition(".")[2]
 
 
 _NOTHING: Final = frozenset[OperationKind]()
 _ANYTHING: Final = frozenset(OperationKind)
 _WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACUATE}
 _POWER: Final = frozenset({OperationKind.START, OperationKind.STOP, OperationKind.REBOOT, OperationKind.SLEEP})
-_DISK_CHANGE: Final = Kind(
-    module="data_disks",
-    cancel=Cancel.ANY_TIME,
-    undo=undo.disk_change,
-    waits_behind=_POWER.union(DISK_KINDS) - {OperationKind.MOVE_DISK},  # but not behind a change of the same disk
-    instead_of_retry="the disks may have changed since; request the change again instead",
-)
+_STOPPED: Final = frozenset({InstanceState.STOPPED})
+_NOT_MANAGED: Final = (Obstacle.EXTERNAL, Obstacle.ADOPTED)
+_DISKS_IN_FLUX: Final = (Obstacle.RESCUE, Obstacle.DISK_MOVE, Obstacle.UNCONFIRMED_DISKS)
+
+
+def _disk_change(verb: str, *refused_by: Obstacle) -> Kind:
+    return Kind(
+        module="disks.data_disks",
+        is_action=True,
+        accepts=Accepts(verb=verb, states=POWERED, refused_by=frozenset(refused_by), feature=Feature.DATA_DISKS),
+        cancel=Cancel.ANY_TIME,
+        undo=undo.disk_change,
+        waits_behind=_POWER.union(DISK_KINDS) - {OperationKind.MOVE_DISK},  # but not behind a change of the same disk
+        instead_of_retry="the disks may have changed since; request the change again instead",
+    )
+
 
 KINDS: Final[Mapping[OperationKind, Kind]] = {
-    OperationKind.CREATE: Kind(module="create", cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
-    # It is always accepted, and ends the operations before it once its `awaited_copies` have succeeded.
+    OperationKind.CREATE: Kind(
+        module="creation.create",
+        accepts=Accepts(
+            verb="be created",
+            states=_ANY_STATE,  # only a retry finds an instance
+            refused_by=frozenset(),
+            feature=None,
+        ),
+        cancel=Cancel.ANY_TIME,
+        undo=undo.create,
+        waits_behind=_NOTHING,
+    ),
+    # It ends the operations before it once its `awaited_copies` have succeeded.
     OperationKind.DELETE: Kind(
-        module="delete",
+        module="deletion.delete",
+        is_action=True,
+        accepts=Accepts(
+            verb="be deleted",
+            states=_ANY_STATE,
+            refused_by=frozenset({Obstacle.PROTECTED}),
+            feature=None,
+        ),
         cancel=Cancel.NEVER,  # the instance would stay in state `deleting`
         undo=undo.nothing,
         waits_behind=_ANYTHING,
+        joins_full_queue=True,
         follows_guest=True,
     ),
     OperationKind.START: Kind(
-        module="power",
+        module="power.power",
+        is_action=True,
+        accepts=Accepts(
+            verb="be started",
+            states=HAS_GUEST,
+            refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.RESCUE_SYSTEM, Obstacle.MAINTENANCE}),
+            feature=None,
+        ),
         cancel=Cancel.UNLESS_HELD,
         undo=undo.nothing,
         waits_behind=_WORK_ON_A_GUEST,
@@ -80,7 +127,14 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         lost_as=InstanceState.RUNNING,
     ),
     OperationKind.STOP: Kind(
-        module="power",
+        module="power.power",
+        is_action=True,
+        accepts=Accepts(
+            verb="be stopped",
+            states=HAS_GUEST,
+            refused_by=frozenset({Obstacle.EXTERNAL}),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
         waits_behind=_WORK_ON_A_GUEST,
@@ -88,38 +142,99 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         lost_as=InstanceState.STOPPED,
     ),
     OperationKind.REBOOT: Kind(
-        module="power",
+        module="power.power",
+        is_action=True,
+        accepts=Accepts(
+            verb="be rebooted",
+            states=HAS_GUEST,
+            refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.OFF, Obstacle.MAINTENANCE}),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
         waits_behind=_WORK_ON_A_GUEST,
         follows_guest=True,
     ),
-    OperationKind.SLEEP: Kind(module="sleep", cancel=Cancel.ANY_TIME, undo=undo.unless_begun, waits_behind=_NOTHING),
+    OperationKind.SLEEP: Kind(
+        module="power.sleep",
+        accepts=Accepts(
+            verb="sleep",
+            states=frozenset({InstanceState.RUNNING}),
+            refused_by=frozenset(
+                {Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.PAUSED, Obstacle.PASSTHROUGH_IN_USE, Obstacle.DRAIN}
+            ),
+            feature=None,
+        ),
+        cancel=Cancel.ANY_TIME,
+        undo=undo.unless_begun,
+        waits_behind=_NOTHING,
+    ),
     OperationKind.RESIZE: Kind(
-        module="resize",
+        module="changes.resize",
+        is_action=True,
+        accepts=Accepts(
+            verb="be resized",
+            states=POWERED,
+            refused_by=frozenset(
+                {Obstacle.ADOPTED, Obstacle.RESCUE, Obstacle.SLEEPING, Obstacle.PAUSED, Obstacle.DISK_MOVE}
+            ),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.resize,
         waits_behind=_NOTHING,  # also a resize that moves its guest, although it is stored as a migration
         instead_of_retry="a failed resize has released its reservation; resize the instance again",
     ),
-    # It belongs to the new instance, but also takes its turn in the queue of its source (ledger/records/forks.py).
+    # It belongs to the new instance. Its row is applied to its source, in whose queue it takes its turn too.
     OperationKind.FORK: Kind(
-        module="fork",
+        module="creation.fork",
+        is_action=True,
+        accepts=Accepts(
+            verb="be forked",
+            states=POWERED,
+            refused_by=frozenset(
+                {
+                    *_NOT_MANAGED,
+                    *_DISKS_IN_FLUX,
+                    Obstacle.UNKNOWN_IMAGE,
+                    Obstacle.PASSTHROUGH,
+                    Obstacle.MAINTENANCE,
+                    Obstacle.MIGRATION,
+                }
+            ),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.fork,
-        waits_behind=_NOTHING,
+        waits_behind=_WORK_ON_A_GUEST,
+        joins_full_queue=True,
         instead_of_retry="a failed fork has released its charge; fork the source again",
     ),
     # It waits behind another migration only when that one has arrived and finishes its resize.
     OperationKind.MIGRATE: Kind(
-        module="migrate",
+        module="moves.migrate",
+        is_action=True,
+        accepts=Accepts(
+            verb="move",
+            states=POWERED,
+            refused_by=frozenset(
+                {*_NOT_MANAGED, *_DISKS_IN_FLUX, Obstacle.LOST_IMAGE, Obstacle.PASSTHROUGH_IN_USE, Obstacle.MIGRATION}
+            ),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
         waits_behind=_WORK_ON_A_GUEST.difference(DISK_KINDS),  # its reservation would freeze the charge
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
     OperationKind.EVACUATE: Kind(
-        module="evacuate",
+        module="moves.evacuate",
+        accepts=Accepts(
+            verb="move",
+            states=_ANY_STATE,  # its preview comes before the fence; its plan needs `lost`
+            refused_by=frozenset({*_NOT_MANAGED, Obstacle.LOST_IMAGE}),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.evacuate,
         waits_behind=_NOTHING,  # the fence has ended all other work
@@ -127,8 +242,15 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     # A forced stop or a hard reboot ends it. A delete ends only a scheduled one, and waits for any other.
     OperationKind.SNAPSHOT: Kind(
-        module="snapshot",
+        module="snapshots.snapshot",
         begins_with_lease=False,  # its worker must clean up first, and its `begin` waits for the store
+        is_action=True,
+        accepts=Accepts(
+            verb="get a snapshot",
+            states=POWERED,
+            refused_by=frozenset({*_NOT_MANAGED, *_DISKS_IN_FLUX, Obstacle.NO_DISK, Obstacle.UNKNOWN_IMAGE}),
+            feature=Feature.SNAPSHOTS,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.unless_begun,
         waits_behind=_WORK_ON_A_GUEST
@@ -136,56 +258,100 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         instead_of_retry="a failed snapshot has released its name; take another one",
     ),
     OperationKind.RESTORE: Kind(
-        module="restore",
+        module="snapshots.restore",
+        is_action=True,
+        accepts=Accepts(
+            verb="be restored",
+            states=_STOPPED,
+            refused_by=frozenset(
+                {
+                    *_NOT_MANAGED,
+                    Obstacle.RESCUE,
+                    Obstacle.DISK_MOVE,
+                    Obstacle.NO_DISK,
+                    Obstacle.UNKNOWN_IMAGE,
+                    Obstacle.PROTECTED,
+                }
+            ),
+            feature=Feature.SNAPSHOTS,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.restore,
         waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
         instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
     ),
-    OperationKind.ADD_DISK: _DISK_CHANGE,
-    OperationKind.RESIZE_DISK: _DISK_CHANGE,
-    OperationKind.REMOVE_DISK: _DISK_CHANGE,
+    OperationKind.ADD_DISK: _disk_change("get a disk", *_NOT_MANAGED, Obstacle.RESCUE, Obstacle.DISK_MOVE),
+    OperationKind.RESIZE_DISK: _disk_change("change a disk", *_NOT_MANAGED, *_DISKS_IN_FLUX),
+    OperationKind.REMOVE_DISK: _disk_change(
+        "lose a disk", *_NOT_MANAGED, Obstacle.RESCUE, Obstacle.DISK_MOVE, Obstacle.PROTECTED, Obstacle.PAUSED
+    ),
     OperationKind.MOVE_DISK: Kind(
-        module="move_disk",
+        module="disks.move_disk",
+        is_action=True,
+        accepts=Accepts(
+            verb="move a disk",
+            states=POWERED,
+            refused_by=frozenset({*_NOT_MANAGED, *_DISKS_IN_FLUX}),
+            feature=Feature.MOVE_DISK,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.move_disk,
         waits_behind=_POWER,
         instead_of_retry="a failed move has released its room; move the disk again instead",
     ),
     OperationKind.REPAIR_DISKS: Kind(
-        module="repair_disks",
+        module="disks.repair_disks",
+        accepts=Accepts(
+            verb="have its disks repaired",
+            states=POWERED,
+            refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.DISK_MOVE}),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
         waits_behind=_NOTHING,
         instead_of_retry="the worker asks for another repair by itself, within ten minutes",
     ),
     OperationKind.RESCUE: Kind(
-        module="rescue",
+        module="power.rescue",
+        is_action=True,
+        accepts=Accepts(
+            verb="be rescued",
+            states=_STOPPED,
+            refused_by=frozenset(
+                {*_NOT_MANAGED, *_DISKS_IN_FLUX, Obstacle.SLEEPING, Obstacle.MAINTENANCE, Obstacle.DRAIN}
+            ),
+            feature=Feature.RESCUE,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.rescue,
         waits_behind=_NOTHING,
         instead_of_retry="a failed rescue has released its disk; rescue the instance again",
     ),
     OperationKind.END_RESCUE: Kind(
-        module="end_rescue",
+        module="power.end_rescue",
+        accepts=Accepts(
+            verb="end its rescue",
+            states=POWERED,
+            refused_by=frozenset(),
+            feature=None,
+        ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
         waits_behind=_POWER,
         instead_of_retry="the worker asks for another removal by itself, within ten minutes",
     ),
-    OperationKind.CLEAN: Kind(module="clean", cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
+    OperationKind.CLEAN: Kind(
+        module="deletion.clean",
+        accepts=Accepts(
+            verb="be cleaned up",
+            states=_ANY_STATE,
+            refused_by=frozenset(),
+            feature=None,
+        ),
+        cancel=Cancel.UNLESS_HELD,
+        undo=undo.nothing,
+        waits_behind=_ANYTHING,
+        joins_full_queue=True,
+    ),
 }
-
-
-def require_place_in_queue(kind: OperationKind, queue: Sequence[OperationView], *, forced: bool = False) -> None:
-    """Raise unless an operation may join an instance's queue. Its plan must fail if the queue grows meanwhile."""
-    for earlier in queue:
-        if forced and kind is OperationKind.STOP and earlier.is_delete_behind_copy:  # the guest may run for hours yet
-            continue
-        freezes_charge = kind is OperationKind.MIGRATE and DISKS_BEFORE in earlier.params  # as behind a disk change
-        if freezes_charge or earlier.kind not in KINDS[kind].waits_behind:
-            raise Conflict(f"the instance has an unfinished {earlier.kind}; wait for it", operation=earlier.uuid)
-    is_exempt = forced or kind in {OperationKind.DELETE, OperationKind.CLEAN}
-    if len(queue) >= OPEN_MAX and not is_exempt:
-        problem = f"the instance has {len(queue)} unfinished operations; wait for them, or stop it with force"
-        raise RateLimited(problem, retry_after_seconds=RETRY_AFTER_SECONDS)

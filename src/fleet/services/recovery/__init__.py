@@ -1,1 +1,1 @@
-"""Comparing the nodes' domains with the ledger, and repairing differences."""
+"""What becomes of the instances, moves and disks of a dead node, and of a node that returns."""

@@ -1,6 +1,6 @@
 """The leading reconciler makes the storage's blocklist follow the ledger's blocks (`model/blocks.py`).
 
-It has its own thread, because each call may hang until its deadline. The storage knows no fencing number, so a call of
+It has its own thread, because each call may hang until its deadline. The storage knows no lease number, so a call of
 a deposed leader, or a call that has timed out, can take effect late:
 
 | late call | what limits the harm                                                                    |
@@ -16,9 +16,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from fleet.ledger.nodes import blocks
-from fleet.ledger.records import leases, tasks
-from fleet.ledger.records.leases import LeaderLease, LeaseLost
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import blocks, broken_hosts, outages
+from fleet.ledger.records.control_plane import leases, reconcilers
+from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
+from fleet.ledger.records.task_state import tasks
 from fleet.model.blocks import Block, BlockState
 from fleet.model.task import TaskKind
 from fleet.services.base.context import Context
@@ -81,6 +83,23 @@ def advance(ctx: Context, blocklist: Blocklist | None, lease: LeaderLease) -> No
                 _store(ctx, lease, block, reason=problem)
 
 
+def must_stand_back(db: Database, own_node: str) -> bool:
+    """A leader whose own host has lost Ceph can neither block a host nor lift a block. That of a sound host can.
+
+    The monitors also answer a blocked host, whose pools are offline for that reason alone. So it is the second choice.
+    """
+    current = blocks.current(db)
+    if not current:
+        return False
+    troubled = {name for name, lacks in broken_hosts.lacks(db).items() if any(lack.kind == "pool" for lack in lacks)}
+    if own_node not in troubled:
+        return False
+    blocked = {block.name for block in current if block.entries}
+    no_better = troubled if own_node in blocked else troubled - blocked
+    others = set(reconcilers.present(db)) - no_better
+    return bool(others and others - outages.missing_among(db, others))
+
+
 def unblockable_pools(ctx: Context) -> dict[str, Sequence[str]]:
     """Return, by node, the pools whose guests would wait in an evacuation, because this reconciler has no key."""
     if ctx.settings.ceph_blocklist_key_file:
@@ -88,18 +107,20 @@ def unblockable_pools(ctx: Context) -> dict[str, Sequence[str]]:
     return {block.name: block.pools for block in blocks.listing(ctx.database)}
 
 
-def why_unblockable(ctx: Context, blocklist: Blocklist | None, node: str) -> str | None:
-    """Test what a block of the node needs, without changing the blocklist."""
-    if blocklist is None:
-        return NO_KEY
+def why_unblockable(ctx: Context, blocklist: Blocklist | None, node: str, *, is_fence_level: bool) -> str | None:
+    """Test what a block of the node needs, and cut nobody off. Each evacuation from an RBD pool needs a block."""
     block = blocks.get(ctx.database, node)
     if block is None or not block.addresses:
-        return NO_ADDRESS
+        return NO_ADDRESS if is_fence_level else None
+    if blocklist is None:
+        return NO_KEY
     try:
-        listing = blocklist.read()
+        if _is_of_other_cluster(block, blocklist.read()):
+            return OTHER_CLUSTER
+        blocklist.require_changeable()
     except OSError as error:
         return error.strerror or str(error)
-    return OTHER_CLUSTER if _is_of_other_cluster(block, listing) else None
+    return None
 
 
 @dataclass(kw_only=True)
@@ -133,7 +154,7 @@ class _Round:
             for address in listed.keys() - unowned:
                 _end(self.ctx, self.lease, listed[address])
             for address in unowned - listed.keys():
-                block = leases.fenced(self.ctx.database, self.lease, blocks.add_unknown, address)
+                block = leases.under_lease(self.ctx.database, self.lease, blocks.add_unknown, address)
                 _store(self.ctx, self.lease, block, state=BlockState.BLOCKED, entries=[address])
 
     def _advance(self, block: Block) -> None:
@@ -215,7 +236,7 @@ class _Round:
             _end(self.ctx, self.lease, block)
 
     def _require_current(self, block: Block) -> None:
-        stored = leases.fenced(self.ctx.database, self.lease, blocks.get, block.name)
+        stored = leases.under_lease(self.ctx.database, self.lease, blocks.get, block.name)
         if stored is None or stored.revision != block.revision:
             raise _Outdated
 
@@ -240,7 +261,7 @@ def _end(ctx: Context, lease: LeaderLease, block: Block) -> None:
 
 def _store(ctx: Context, lease: LeaderLease, block: Block, **changes: Any) -> Block:
     changed = replace(block, **changes)
-    stored = block if changed == block else leases.fenced(ctx.database, lease, blocks.update, block, changed)
+    stored = block if changed == block else leases.under_lease(ctx.database, lease, blocks.update, block, changed)
     if stored is None:
         raise _Outdated
     return stored

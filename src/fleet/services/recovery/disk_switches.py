@@ -15,6 +15,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Final
+from uuid import UUID, uuid5
 
 from pydantic import BaseModel
 
@@ -25,19 +26,21 @@ from fleet.ledger.nodes import abilities, node_figures
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import NewOperation
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_move import DiskMove, MovePhase, SwitchSigns
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeAbilities, NodeState
-from fleet.model.operation import RECOVERY, OperationView
+from fleet.model.operation import STALE_MEMORY, OperationView
+from fleet.model.operation_params import PowerParams
 from fleet.model.stored_request import StoredRequest
 from fleet.placement.moves.receivers import reachable_pools
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
-from fleet.services.operations.node_queries import ask_node
-from fleet.services.operations.submit import submit
+from fleet.services.operations.engine.submit import submit
+from fleet.services.operations.node.node_queries import ask_node
 from fleet.services.recovery import sole_writer
 
 ASKED_NODES_MAX: Final = 3  # for one pool; each silent node delays all tasks
@@ -62,6 +65,20 @@ def at_return(back: InstanceChange, instance: InstanceView) -> InstanceChange:
         return back
     phase = MovePhase.SWITCHING if move.phase is MovePhase.REVERTED else move.phase
     return replace(back, disk_move=asdict(replace(move, phase=phase, fenced_in_switch=False)))
+
+
+def stop_at_return(instance: InstanceView, node_id: int) -> NewOperation | None:
+    """A removed node does not start its guests when it returns, so a stop does the work of `stale_target.py`."""
+    if instance.state is not InstanceState.LOST or instance.lost_from != STALE_MEMORY or instance.disk_move is None:
+        return None
+    return NewOperation(
+        uuid=str(uuid5(UUID(instance.uuid), f"returned@{instance.updated_at_us}")),
+        kind=OperationKind.STOP,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=node_id,
+        params=PowerParams(stale_memory=True).stored(),
+    )
 
 
 def undecided_move(db: Database, instance: InstanceView) -> DiskMove | None:
@@ -104,7 +121,7 @@ def decide(ctx: Context, node: str, uuids: Collection[str]) -> None:
 
 def _is_switching(move: DiskMove, queue: Sequence[OperationView]) -> bool:
     moves = [operation for operation in queue if operation.kind is OperationKind.MOVE_DISK]
-    return move.is_in_doubt and any(RECOVERY not in operation.params for operation in moves)
+    return move.is_in_doubt and any(not operation.is_disk_recovery for operation in moves)
 
 
 def _current_pool(ctx: Context, instance: InstanceView, move: DiskMove) -> str | None:

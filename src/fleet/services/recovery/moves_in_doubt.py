@@ -25,24 +25,26 @@ from typing import Final
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges
-from fleet.ledger.records import instances, migration, operations
+from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, NewParams
+from fleet.ledger.records.queue import migration
+from fleet.ledger.records.queue.migration import Reservation
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import CREATING_STEP, OperationView
+from fleet.model.operation_params import CleanParams
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.inventory.offer_limits import assignment_problem
-from fleet.services.operations import clean
-from fleet.services.operations.node_queries import Copy, copy_on, domains_if_answering
-from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import abort_move, leftovers_of
-from fleet.services.recovery.domain_comparison import FOUND
+from fleet.services.operations.deletion import clean
+from fleet.services.operations.engine.submit import submit
+from fleet.services.operations.engine.undo import abort_move, leftovers_of
+from fleet.services.operations.node.node_queries import Copy, copy_on, domains_if_answering
 
+FOUND: Final = "domain found on a node"
 OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
 FOUND_ON_DESTINATION: Final = "the destination of its migration has returned with the guest"
 
@@ -54,7 +56,7 @@ def _clean_up_of(db: Database, instance: InstanceView) -> OperationView | None:
 
 
 def confirm_node(ctx: Context, instance: InstanceView) -> bool:
-    """Return whether a lost instance may be restored on its node. If its guest is on the other one, record that."""
+    """Return whether a lost instance may resume on its node. If its guest is on the other one, record that."""
     assert instance.node_id is not None
     clean_up = _clean_up_of(ctx.database, instance)
     if clean_up is None:
@@ -102,8 +104,10 @@ def leave_source(ctx: Context, uuid: str, source: int) -> None:
     clean_up = _clean_up_of(ctx.database, instance) if instance else None
     if instance is None or clean_up is None or instance.node_id != source or clean_up.node_id == source:
         return
-    destination = clean_up.params[clean.OTHER]
-    swapped = NewParams(clean_up.uuid, {**clean_up.params, clean.ASSUMED: destination, clean.OTHER: source})
+    params = CleanParams.of(clean_up.params)
+    destination = params.other_node_id
+    assert destination is not None
+    swapped = NewParams(clean_up.uuid, replace(params, assumed_node_id=destination, other_node_id=source).stored())
     charge = _charge_on(ctx, instance, destination)
     observed_domains.record(ctx.database, charge, Plan(changes=(_as_read(instance), swapped)))
 
@@ -111,7 +115,7 @@ def leave_source(ctx: Context, uuid: str, source: int) -> None:
 def incomplete_pools(db: Database, instance: InstanceView) -> Collection[str]:
     """Return the pools of a lost instance's node whose disks are copies that may never have been finished."""
     clean_up = _clean_up_of(db, instance)
-    if clean_up is None or clean_up.node_id != instance.node_id or not clean_up.params["set_aside"]:
+    if clean_up is None or clean_up.node_id != instance.node_id or not CleanParams.of(clean_up.params).set_aside:
         return ()
     return clean.pools_of(clean_up)
 
@@ -158,7 +162,8 @@ def _as_read(instance: InstanceView) -> InstanceChange:
 def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: OperationView) -> None:
     assert instance.node_id is not None
     uuid = instance.uuid
-    other = clean_up.params[clean.OTHER]
+    other = CleanParams.of(clean_up.params).other_node_id
+    assert other is not None
     as_read = _as_read(instance)
     if clean_up.node_id == instance.node_id:
         lost = replace(as_read, node_id=other)

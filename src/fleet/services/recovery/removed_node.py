@@ -17,13 +17,13 @@ from fleet.ledger.records.operations import Ending, Handover
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
+from fleet.model.operation_params import CleanParams
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import orphaned_disks
-from fleet.services.operations.displaced_disks import MOUNTS
+from fleet.services.operations.deletion import orphaned_disks
+from fleet.services.operations.engine.submit import submit
 from fleet.services.operations.kinds import KINDS
-from fleet.services.operations.submit import submit
 
 STRANDED_BATCH: Final = 500
 
@@ -54,7 +54,11 @@ def _plan(ctx: Context, stranded: Stranded) -> Plan:
     for operation in unfinished:
         if operation.node_id != stranded.node_id:
             continue
-        if MOUNTS not in operation.params or instance is None or instance.state is not InstanceState.LOST:
+        if (
+            CleanParams.of(operation.params).mounts is None
+            or instance is None
+            or instance.state is not InstanceState.LOST
+        ):
             left.append(leaving(operation, instance, why))
         elif (stand_in := orphaned_disks.stand_in(ctx.database, operation, instance)) is not None:
             left.append(Handover.of(operation, stand_in))

@@ -19,15 +19,14 @@ from typing import Final
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, blocks
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import operations
+from fleet.ledger.records.queue import migration
 from fleet.model.blocks import Block, BlockState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import MigrationStep, OperationView
+from fleet.model.operation import OperationView
 from fleet.services.base.calls import Lane
-from fleet.services.operations.displaced_disks import PUT_BACK
-from fleet.services.operations.domain_search import search
-from fleet.services.operations.held_operation import HeldOperation, operation_call
-from fleet.services.operations.migrate import UNCONFIRMED
+from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
+from fleet.services.operations.node.domain_search import search
 from fleet.storage.markers import marker_key
 
 HISTORY_MAX: Final = 100  # operations of one instance
@@ -50,7 +49,7 @@ def check(operation: HeldOperation, marker_keys: list[str]) -> str | None:
     recorded_ids = _recorded_hosts(operation, history, pending)
     suspect_ids = recorded_ids | _marking_nodes(db, marker_keys, history, pending)
     suspect_ids -= {own.node_id, *(block.node_id for block in current if block.is_confirmed)}
-    if operation.leased.kind is OperationKind.MIGRATE and UNCONFIRMED not in operation.leased.params:  # its peer
+    if operation.leased.kind is OperationKind.MIGRATE and operation.leased.unconfirmed_source_id is None:  # its peer
         suspect_ids -= {operation.leased.charged_node_id}
     if not suspect_ids:
         return None
@@ -92,12 +91,11 @@ def _recorded_hosts(operation: HeldOperation, history: Sequence[OperationView], 
         if earlier.node_id in pending_ids and earlier.state is not OperationState.DONE
     }
     for move in history:
-        source_id = move.params.get(UNCONFIRMED)
+        source_id = move.unconfirmed_source_id
         if source_id is not None and (source_id in pending_ids or move.uuid == operation.leased.uuid):
             node_ids.add(source_id)
     for other in operations.all_open(operation.db, operation.instance_uuid):
-        # The source of a migration has reported that the guest has left.
-        if other.kind in _REMOVALS and other.step != MigrationStep.LEFTOVER and PUT_BACK not in other.params:
+        if other.kind in _REMOVALS and not other.cleans_vacated_node and not other.is_put_back:
             node_ids.add(other.node_id)
     instance = operation.instance()
     if instance is not None and instance.node_id is not None:

@@ -16,9 +16,9 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import AFTER_RESTART
 from fleet.services.base.calls import Id, Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations.node_queries import ask_node
-from fleet.services.operations.submit import submit
-from fleet.services.recovery import fencing
+from fleet.services.operations.engine.submit import submit
+from fleet.services.operations.node.node_queries import ask_node
+from fleet.services.recovery import loss, returned_instances
 
 
 class _Proof(BaseModel, defer_build=True):
@@ -49,10 +49,10 @@ def may_stop(scope: NodeScope, node: str, uuid: Id) -> bool:
         return False
     instance = instances.get(scope.db, uuid)
     if instance is None or instance.node_id != block.node_id or instance.state is not InstanceState.RUNNING:
-        return True  # `fencing.restore_returned` starts a lost instance
+        return True  # `returned_instances.resume_returned` starts a lost instance
     queue = operations.unfinished(scope.db, uuid)
     has_start = bool(queue) and queue[-1].kind is OperationKind.START
-    if has_start or fencing.wanted_state(instance, queue) != InstanceState.RUNNING:
+    if has_start or loss.wanted_state(instance, queue) != InstanceState.RUNNING:
         return True
     start = NewOperation(
         uuid=scope.ctx.new_uuid(),
@@ -61,7 +61,7 @@ def may_stop(scope: NodeScope, node: str, uuid: Id) -> bool:
         namespace=instance.namespace,
         node_id=block.node_id,
         step=AFTER_RESTART,
-        attempts_max=fencing.ATTEMPTS_MAX,
+        attempts_max=returned_instances.ATTEMPTS_MAX,
     )
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     return submit(scope.ctx, Plan(changes=(as_read,), operation=start))

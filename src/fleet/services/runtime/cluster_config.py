@@ -6,8 +6,8 @@ from typing import Any
 from fleet.ledger.claims import claim_views
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_registry, supplies
-from fleet.ledger.records import cluster_config
-from fleet.ledger.records.cluster_config import ConfigEntry
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.records.control_plane.cluster_config import ConfigEntry
 from fleet.model import machine_types, storage_pools
 from fleet.model.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import reconcilers
+from fleet.ledger.records.control_plane import reconcilers
 from fleet.telemetry import get_logger, logged_errors
 
 RETRY_SECONDS: Final = 2

@@ -1,6 +1,6 @@
 """The reconciler's loop. Any number of processes may run it; only the holder of the lease works.
 
-The loop itself renews the lease, so a hanging leader loses it, and the lease's number fences its later writes. The time
+The loop itself renews the lease, so a hanging leader loses it, and its later writes are refused. The time
 of the last pass is in the database, so a restart or a new leader neither skips nor repeats a pass.
 """
 
@@ -14,10 +14,12 @@ from fleet.ledger.checks import address_list, event_counts, namespace_cleanup, r
 from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
+from fleet.ledger.networks import addresses, old_copies, reliance
 from fleet.ledger.nodes import load_history, samples
-from fleet.ledger.records import addresses, leases, watches
-from fleet.ledger.records.leases import LeaderLease, LeaseLost
-from fleet.ledger.records.reconcilers import LEASE_NAME
+from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
+from fleet.ledger.records.control_plane.reconcilers import LEASE_NAME
+from fleet.ledger.records.instance_queries import watches
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.model.recovery_pace import FAST, NORMAL
@@ -33,7 +35,8 @@ from fleet.services.monitoring import (
     rule_check,
     verification,
 )
-from fleet.services.operations import cancel
+from fleet.services.operations.engine import cancel
+from fleet.services.runtime import clock_watch
 from fleet.telemetry import get_logger, logged_errors
 
 LEASE_SECONDS: Final = 15
@@ -91,15 +94,14 @@ class Leadership:
         """Renew the lease or try to take it. None: another process leads."""
         if self.must_stand_back():
             if self.lease:
-                _log.warning("leadership.resigned", name=LEASE_NAME, holder=self.holder, reason="its node is missing")
+                _log.warning("leadership.resigned", name=LEASE_NAME, holder=self.holder, reason="its node is cut off")
             self.resign()
             return None
         if self.lease and not leases.renew(self.database, self.lease, LEASE_SECONDS):
             _log.warning("leadership.lost", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
             self.lease = None
-        # The read spares a standby a transaction, which every member of a Galera cluster would flush.
-        if self.lease is None and leases.holder_of(self.database, LEASE_NAME) is None:
-            self.lease = leases.acquire(self.database, LEASE_NAME, self.holder, LEASE_SECONDS)
+        if self.lease is None:
+            self.lease = leases.acquire_when_free(self.database, LEASE_NAME, self.holder, LEASE_SECONDS)
             if self.lease:
                 _log.info("leadership.won", name=LEASE_NAME, holder=self.holder, lease_number=self.lease.number)
         return self.lease
@@ -125,6 +127,7 @@ class Reconciler:
 
     def __post_init__(self) -> None:
         self._changed_after = float("-inf")
+        self._clock_watch = clock_watch.ClockWatch(self.database, self.monotonic)
         self._retention = PeriodicTask(self.forget_old, RETENTION_SECONDS)
         self._watches = PeriodicTask(self.tidy_watches, WATCHES_SECONDS)
         self._addresses = PeriodicTask(self.tidy_addresses, ADDRESSES_SECONDS)
@@ -136,6 +139,7 @@ class Reconciler:
         self._missing = PeriodicTask(self.mark_missing, NORMAL.check_seconds, URGENT_PAUSE_SECONDS_MAX)
         self._tasks = (PeriodicTask(self.at_start, float("inf")), self._renewal)
         self._leader_tasks = (
+            PeriodicTask(self.follow_clock, clock_watch.CHECK_SECONDS, URGENT_PAUSE_SECONDS_MAX),
             self._missing,
             PeriodicTask(self.sweep, seconds=3),
             PeriodicTask(self.pass_if_due, seconds=2),
@@ -155,18 +159,24 @@ class Reconciler:
             PeriodicTask(self.record_load, load_history.READING_SECONDS),
         )
 
-    def turn(self) -> None:
+    def turn(self) -> bool:
+        """Return whether it has gone through its tasks as the leader."""
         for task in self._tasks:
             task.run_if_due(self.monotonic)
         try:
             for task in self._leader_tasks:
                 self._renewal.run_if_due(self.monotonic)  # in a large fleet, one turn can outlast the lease
                 if self._renewal.is_postponed:
-                    return  # each task would wait for its own timeout, and together they outlast systemd's watchdog
+                    return False  # each task would wait for its timeout, and together they outlast systemd's watchdog
                 if self.leadership.lease:
                     task.run_if_due(self.monotonic)
         except LeaseLost:
             self.leadership.lease = None
+        return self.leadership.lease is not None
+
+    def follow_clock(self) -> None:
+        assert self.leadership.lease
+        self._clock_watch.check(self.leadership.lease)
 
     def mark_missing(self) -> list[str]:
         config = self.config()
@@ -255,13 +265,15 @@ class Reconciler:
 
     def tidy_addresses(self) -> None:
         address_list.complete(self.database, ADDRESS_TRANSACTIONS_MAX)
+        old_copies.renew(self.database)
+        reliance.renew_networks(self.database)
         is_behind = addresses.remove_free(self.database)
         self._addresses.seconds = BACKLOG_SECONDS if is_behind else ADDRESSES_SECONDS
 
     def pass_if_due(self) -> None:
         """Run a pass after the interval, or earlier if the cluster's totals do not match its nodes."""
         last = reconcile_history.last(self.database)
-        if last is None or last.age_seconds >= self.config().reconcile_interval_seconds:
+        if last is None or not 0 <= last.age_seconds < self.config().reconcile_interval_seconds:
             self.run_pass("interval")
         elif self.monotonic() >= self._changed_after and reconcile.needs_pass(self.database):
             self._changed_after = self.monotonic() + CHANGED_SECONDS_MIN

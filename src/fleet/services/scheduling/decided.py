@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from fleet.ledger.plan import AddCharge, Arrival, Guards
-from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.model import capacity
 from fleet.model.decision import Decision
 from fleet.model.disks import DEFAULT_POOL

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.plan import AddCharge
-from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.placement.choice import choose
 from fleet.placement.groups.planner import Member, has_neighbours, neighbour_record
 from fleet.placement.instances import InstanceIndex

@@ -19,7 +19,8 @@ from functools import partial
 from typing import Any, Self
 
 from fleet.ledger.plan import Outdated
-from fleet.ledger.records import decisions, events
+from fleet.ledger.records import events
+from fleet.ledger.records.history import decisions
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
 from fleet.model.decision import Decision
 from fleet.model.errors import DatabaseUnavailable, NetworksChanged, RangeFull
@@ -130,7 +131,7 @@ def _read_and_decide(
 ) -> Decided:
     began = ctx.elapsed()
     try:
-        view = ctx.views.view(fresh_since=fresh_since, needs=applicant.request.needs)
+        view = ctx.views.view(fresh_since=fresh_since, needs=applicant.request.needs).with_open(ctx.last_resorts)
         view = ctx.neighbours.around(view, applicant.request, fresh_since=fresh_since)
         return decide(ctx, applicant, view, avoided=avoided, began=began)
     except DatabaseUnavailable as error:

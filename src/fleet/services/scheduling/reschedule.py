@@ -12,8 +12,9 @@ from fleet.ledger.capacity import charges, disk_charges
 from fleet.ledger.capacity.resize_charge import changes_holdings
 from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge
-from fleet.ledger.records import decisions, images, instances
+from fleet.ledger.records import images, instances
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features
 from fleet.model.admission import Charge
@@ -23,7 +24,7 @@ from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment, locked_mb_of
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import POWERED, InstanceState
 from fleet.model.network_access import reported_network
 from fleet.model.request import (
     CPUS_MAX,
@@ -44,7 +45,6 @@ from fleet.services.scheduling.admit import Planner
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Refusal, place
 
-PLACEABLE = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
 SIZE_BOUNDS = {"cpus": (1, CPUS_MAX), "memory_mb": (1, AMOUNT_MAX), "disk_gb": (0, AMOUNT_MAX)}
 OVERRIDDEN = "placement rules overridden by a named destination"
 
@@ -89,7 +89,7 @@ def subject(ctx: Context, instance_uuid: str, *, as_stopped: bool = False) -> Ch
     instance = instances.get(ctx.database, instance_uuid)
     if instance is None or instance.state is InstanceState.DELETED:
         raise NoSuch("instance")
-    if instance.state not in PLACEABLE:
+    if instance.state not in POWERED:
         raise Conflict(f"the instance is {instance.state}; only a running or stopped one can be placed again or forked")
     held = {charge.role: charge for charge in charges.of_instance(ctx.database, instance_uuid)}
     if "incoming" in held:
@@ -187,7 +187,7 @@ def original_request(ctx: Context, instance: InstanceView, *, has_network_root: 
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)
-    if ctx.configuration().networks and not body.get("networks"):
+    if ctx.configuration().needs_present_network and not body.get("networks"):
         body["present_network"] = reported_network(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
     if needs := image_needs(image, has_network_root=has_network_root):
@@ -247,7 +247,7 @@ def resize_plan(ctx: Context, current: ChargedInstance, on: Candidate) -> Plan:
     return Plan(
         charge=replace(charge, sets_resources=changes_holdings(charge, current.charge)),
         guards=replace(on.guards, rules=None),  # rules apply to a new node, not to the one that the instance is on
-        changes=(disk_charges.with_size(InstanceChange(uuid=uuid, states=PLACEABLE), current.instance, size),),
+        changes=(disk_charges.with_size(InstanceChange(uuid=uuid, states=POWERED), current.instance, size),),
         decision=on.decision,
         events=_placed_events(current, Reason.RESIZE, on, placed_event.RESIZED),
     )
@@ -266,7 +266,7 @@ def move_plan(current: ChargedInstance, reason: Reason, on: Candidate, **payload
             is_resize=reason is Reason.RESIZE,
         ),
         guards=on.guards,
-        changes=(InstanceChange(uuid=current.instance.uuid, states=PLACEABLE),),
+        changes=(InstanceChange(uuid=current.instance.uuid, states=POWERED),),
         decision=on.decision,
         events=_placed_events(current, reason, on, placed_event.MOVE_BEGUN, **payload),
     )

@@ -4,7 +4,7 @@
 |-----------------------------------------|------------------------------|---------------------------------|
 | is ample, and takes no scarce room      | the bound, on cached guests  | up to the window                |
 | is ample, but takes scarce room         | the losses that it affects   | up to the window                |
-| is scarce, or concerns a group of nodes | the losses that it affects   | none                            |
+| is scarce, or concerns a topology       | the losses that it affects   | none                            |
 
 The last two are *tight*: every later proof must have seen them, so they take turns within a process.
 `placement/moves/margins.py` explains the bound and its window.

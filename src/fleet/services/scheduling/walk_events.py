@@ -158,6 +158,8 @@ def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = ""
         if stage is Stage.CLAIM and figure.limit == 0 and pool_of(figure.dimension):
             command = f"`fleet claim update` with --resource {figure.dimension}=GIB"
             detail += f"; a root disk there needs a limit that covers all disks in the pool; the admin runs {command}"
+        if stage is Stage.QUOTA and figure.dimension == "instances":
+            detail += "; a failed create counts too while it holds an address (`fleet instance list --state error`)"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
     return GuardDenial(_CODES.get(stage, "out_of_capacity"), detail, extra)
 

@@ -10,9 +10,11 @@ from dataclasses import dataclass, replace
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.records import displaced_guests, instances, kin, rebalancing
-from fleet.ledger.records.displaced_guests import Note
+from fleet.ledger.records import instances
+from fleet.ledger.records.instance_queries import kin
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.task_state import displaced_guests, rebalancing
+from fleet.ledger.records.task_state.displaced_guests import Note
 from fleet.model.lifecycle import InstanceState
 from fleet.model.siblings import Group, SiblingIndex
 from fleet.services.tasks.steps import INSTANCES_PER_READ

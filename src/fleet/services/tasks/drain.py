@@ -12,30 +12,33 @@ from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import instances, operations, tasks
+from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
+from fleet.ledger.records.task_state import tasks
+from fleet.model.errors import Busy, Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import OperationView
 from fleet.model.request import Reason
 from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.placement.moves.groups import left_behind
+from fleet.model.task_params import DrainDetails, DrainParams, WaveMoveDetails
+from fleet.placement.moves.companions import left_behind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.inventory import nodes
-from fleet.services.operations import end_rescue, migrate, snapshot_schedule
-from fleet.services.operations.forecast import Forecast
-from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.migration_destinations import allowed_destinations, offline_pool_problem
-from fleet.services.operations.submit import require_confirmed
+from fleet.services.operations.acceptance import require_accepted
+from fleet.services.operations.moves import migration_requests
+from fleet.services.operations.moves.forecast import Forecast
+from fleet.services.operations.moves.migration_destinations import allowed_destinations, offline_pool_problem
+from fleet.services.operations.obstacles import Situation
+from fleet.services.operations.power import end_rescue
+from fleet.services.operations.snapshots import snapshot_schedule
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
-from fleet.services.tasks import group_moves, restart_plan, steps
-from fleet.services.tasks.group_moves import Group, Leaver
+from fleet.services.tasks import companion_moves, drain_siblings, restart_plan, steps
+from fleet.services.tasks.companion_moves import Companions, Leaver
 
 # `max_client_requests` in libvirtd.conf defaults to 5. Each migration occupies one request, and other calls need one.
 LIBVIRT_PARALLEL_MAX: Final = 4
@@ -61,26 +64,23 @@ def preview(
     if node.backend == "libvirt" and parallel > LIBVIRT_PARALLEL_MAX:
         reason = f"parallel moves were lowered from {parallel} to {LIBVIRT_PARALLEL_MAX}, the limit of a libvirt node"
         parallel = LIBVIRT_PARALLEL_MAX
-    options = {
-        "destinations": destinations,
-        "any": allow_any or destinations is None,
-        "parallel": parallel,
-        "ignore_pins": ignore_pins,
-    }
-    task = Task(kind=TaskKind.DRAIN, node=name, details=options, reason=reason)
+    options = DrainDetails(
+        destinations=destinations, any=allow_any or destinations is None, parallel=parallel, ignore_pins=ignore_pins
+    )
+    task = Task(kind=TaskKind.DRAIN, node=name, details=options.stored(), reason=reason)
     forecast = Forecast(ctx)
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
     task = replace(task, moves=tuple(steps.new_moves(task, residents.values())))
     foreseen: list[Move] = []
-    for unit in group_moves.units(ctx, task, task.moves):
+    for unit in companion_moves.units(ctx, task, task.moves):
         foreseen += foresee(ctx, task, forecast, node, residents, unit)
     moves = sorted(foreseen, key=lambda move: move.position)
     sizes = [residents[move.instance_uuid].memory_mb for move in moves if move.state is MoveState.PLANNED]
     mean_mb = sum(sizes) // max(1, len(sizes))
     planned = {move.instance_uuid: move.destination for move in moves if move.state is MoveState.PLANNED}
     seconds = steps.expected_seconds(ctx, len(sizes), parallel, destinations=planned, memory_mb=mean_mb, source=name)
-    details = options | {"go": len(sizes) == len(moves)}
-    return replace(task, moves=tuple(moves), expected_seconds=seconds, details=details)
+    details = replace(options, go=len(sizes) == len(moves))
+    return replace(task, moves=tuple(moves), expected_seconds=seconds, details=details.stored())
 
 
 def foresee(
@@ -89,17 +89,17 @@ def foresee(
     forecast: Forecast,
     node: NodeView,
     residents: Mapping[str, NodeResident],
-    unit: Move | Group,
+    unit: Move | Companions,
 ) -> list[Move]:
-    if isinstance(unit, Group):
-        return _foresee_group(ctx, task, forecast, node, residents, unit)[0]
+    if isinstance(unit, Companions):
+        return _foresee_companions(ctx, task, forecast, node, residents, unit)[0]
     return [_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0]]
 
 
 def start(ctx: Context, planned: Task, deadline_seconds: int | None = None, *, by: str = "") -> Task:
     """Store a preview as a task, and close its node to new instances."""
-    options = {name: value for name, value in planned.details.items() if name != "go"}
-    return steps.start(ctx, replace(planned, by=by, details=options), deadline_seconds)
+    options = replace(DrainDetails.of(planned.details), go=None)
+    return steps.start(ctx, replace(planned, by=by, details=options.stored()), deadline_seconds)
 
 
 def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:
@@ -122,11 +122,12 @@ def allow_for_shutdowns(ctx: Context, task: Task) -> Task:
     uuids = {move.instance_uuid for move in task.moves}
     shutdowns = operations.shutdowns_on(ctx.database, task.node, task.created_at)
     seconds = max((stop.shutdown_seconds for stop in shutdowns if stop.instance_uuid in uuids), default=0)
-    further_seconds = seconds - task.params.get("grown_seconds", 0)
+    params = DrainParams.of(task.params)
+    further_seconds = seconds - params.grown_seconds
     if further_seconds <= 0:
         return task
     deadline_at = task.deadline_at + further_seconds * 1_000_000
-    grown = replace(task, deadline_at=deadline_at, params={**task.params, "grown_seconds": seconds})
+    grown = replace(task, deadline_at=deadline_at, params=replace(params, grown_seconds=seconds).stored())
     ctx.database.unit(lambda conn: tasks.save_deadline(conn, grown))
     return grown
 
@@ -161,8 +162,8 @@ def leaving(ctx: Context, task: Task, node_id: int) -> list[NodeResident]:
     residents = drains.movable(ctx.database, node_id, task)
     staying = {resident.uuid for resident in residents if task.is_in_wave and resident.is_at_rest}
     if staying:
-        groups = group_moves.groups(ctx, task.node, [*task.moves, *steps.new_moves(task, residents)])
-        requests = {uuid: request for group in groups for uuid, request in group.requests.items()}
+        companion_sets = companion_moves.find(ctx, task.node, [*task.moves, *steps.new_moves(task, residents)])
+        requests = {uuid: request for companions in companion_sets for uuid, request in companions.requests.items()}
         staying = left_behind(staying, requests, ctx.configuration())
     return [resident for resident in residents if resident.uuid not in staying]
 
@@ -180,7 +181,7 @@ def _corrections(task: Task, residents: Mapping[str, NodeResident]) -> Iterator[
 
 
 def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
-    parallel = task.details["parallel"]
+    parallel = DrainDetails.of(task.details).parallel
     free = parallel - len(task.having(MoveState.MOVING))
     due = steps.due(task) if free > 0 else []
     if not due:
@@ -190,12 +191,12 @@ def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str
     if task.is_in_wave:
         everyone = drains.residents(ctx.database, node.node_id)
         stopped = {guest.uuid for guest in everyone if guest.is_at_rest and guest.uuid not in residents}
-    for unit in group_moves.units(ctx, task, due, without=stopped):
+    for unit in companion_moves.units(ctx, task, due, without=stopped):
         if free <= 0:
             return
-        if isinstance(unit, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
-            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, unit, needed=needed)
-            free -= group_moves.start(ctx, task, leavers, moves)
+        if isinstance(unit, Companions):  # they may exceed `parallel`; their copies then take turns on the node
+            moves, leavers = _foresee_companions(ctx, task, Forecast(ctx), node, residents, unit, needed=needed)
+            free -= companion_moves.start(ctx, task, leavers, moves)
             continue
         move = unit
         resident = residents[move.instance_uuid]
@@ -223,26 +224,27 @@ def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str
 def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]:
     """Return the sets of nodes to try, in order. None is any node. A destination that has failed comes last."""
     # The other drains of a maintenance's wave count on the room elsewhere, so a move keeps to the plan while it can.
-    planned = move.details.get("planned")
+    planned = WaveMoveDetails.of(move.details).planned
     if planned and _is_pressed(ctx, planned):
         planned = None
     if planned and move.state is MoveState.PLANNED:
         return [[planned]]
-    named = task.details["destinations"]
+    options = DrainDetails.of(task.details)
+    named = options.destinations
     choices: list[Sequence[str] | None] = []
     # Without `ignore_pins`, a pin that does not hold is the only destination anyway.
-    instance = instances.get(ctx.database, move.instance_uuid) if task.details.get("ignore_pins") else None
+    instance = instances.get(ctx.database, move.instance_uuid) if options.ignore_pins else None
     pin = instance.broken_pin if instance else None
     if named is None and not move.attempts and pin is None and planned is None:
         return [None]
     known = node_names.ids(ctx.database)
     if planned in known:
         choices.append([planned])
-    if pin is not None and pin in known and _may_go_to(task, pin):
+    if pin is not None and pin in known and options.allows(pin):
         choices.append([pin])
     if named is not None:
         choices.append([name for name in named if name in known])
-    if task.details["any"]:
+    if options.any:
         choices.append(None)
     if move.attempts:
         return [*_without(ctx, choices, [move.destination or ""]), *choices]
@@ -261,13 +263,9 @@ def _without(ctx: Context, choices: list[Sequence[str] | None], avoided: Collect
     return [sorted(set(known if names is None else names).difference(avoided)) for names in choices]
 
 
-def _may_go_to(task: Task, node: str) -> bool:
-    return bool(task.details["any"] or node in task.details["destinations"])
-
-
 def _require_reachable_pin(task: Task, instance: InstanceView) -> None:
     pin = instance.broken_pin
-    if pin and not _may_go_to(task, pin):
+    if pin and not DrainDetails.of(task.details).allows(pin):
         raise Conflict(f"the instance is pinned to node {pin}, which is not among the drain's destinations")
 
 
@@ -298,13 +296,14 @@ def _foresee(
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
                 warnings = forecast.warnings(move.instance_uuid)  # they are true only of this node
-                if warnings and "planned" in move.details:  # no operator has seen them in a preview
+                if warnings and WaveMoveDetails.are_in(move.details):  # no operator has seen them in a preview
                     return replace(move, state=MoveState.WAITING, why="; ".join(warnings)), None
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
                 if resident.has_rescue:
                     planned = replace(planned, why="; ".join(["its rescue ends, and it stays stopped", *warnings]))
                 return planned, [result] if warnings else among
             why = steps.in_words(result, resident)
+        why = drain_siblings.with_siblings(ctx, task, forecast, instance, why or "")
         if needed:
             why = f"{restart_plan.EVACUATION_FIRST} on {steps.listed(sorted(needed))}; {why}"
         if instance.broken_pin:
@@ -312,35 +311,38 @@ def _foresee(
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 
 
-def _foresee_group(
+def _foresee_companions(
     ctx: Context,
     task: Task,
     forecast: Forecast,
     node: NodeView,
     residents: Mapping[str, NodeResident],
-    group: Group,
+    companions: Companions,
     *,
     needed: Collection[str] = (),
 ) -> tuple[list[Move], list[Leaver]]:
-    """Return the group's unstarted moves as planned, waiting or failed, and those of them that could leave."""
-    for move in group.unstarted:
+    """Return the companions' unstarted moves as planned, waiting or failed, and those of them that could leave."""
+    for move in companions.unstarted:
         why = _why_not_now(ctx, node, residents[move.instance_uuid])
         if why is not None:
-            return _all_waiting(group, move, why), []
+            return _all_waiting(companions, move, why), []
     leavers = []
     failed = {}
-    for move in group.unstarted:
+    for move in companions.unstarted:
         try:
-            queue = _open_queue(ctx, move.instance_uuid)
-        except (Conflict, RateLimited) as error:
-            return _all_waiting(group, move, error.detail), []
-        try:
-            leavers.append(_leaver(ctx, task, move, queue, needed))
+            leavers.append(_leaver(ctx, task, move, needed))
+        except (Busy, RateLimited) as error:
+            return _all_waiting(companions, move, error.detail), []
         except (Conflict, NotFound, InvalidRequest) as error:
             stays = replace(move, state=MoveState.FAILED, destination=None, operation_id=None, why=error.detail)
             failed[move.instance_uuid] = stays
-    group = replace(group, moves={**group.moves, **failed})
-    foreseen = group_moves.foresee_all(ctx, forecast, group, leavers) if leavers else []
+    companions = replace(companions, moves={**companions.moves, **failed})
+    foreseen = companion_moves.foresee_all(ctx, forecast, companions, leavers) if leavers else []
+    instance_of = {leaver.move.instance_uuid: leaver.current.instance for leaver in leavers}
+    for at, move in enumerate(foreseen):
+        if move.state is MoveState.WAITING:
+            why = drain_siblings.with_siblings(ctx, task, forecast, instance_of[move.instance_uuid], move.why)
+            foreseen[at] = replace(move, why=why)
     return [*foreseen, *failed.values()], leavers
 
 
@@ -354,22 +356,13 @@ def waiting_leavers(ctx: Context, task: Task, uuids: Collection[str]) -> list[Le
     for resident in drains.residents(ctx.database, node.node_id):
         if resident.uuid in waiting and _why_not_now(ctx, node, resident) is None:
             with suppress(Conflict, NotFound, InvalidRequest, RateLimited):  # the drain's own step reports it
-                leavers.append(_leaver(ctx, task, waiting[resident.uuid], _open_queue(ctx, resident.uuid)))
+                leavers.append(_leaver(ctx, task, waiting[resident.uuid]))
     return leavers
 
 
-def _open_queue(ctx: Context, uuid: str) -> Sequence[OperationView]:
-    """Return the unfinished operations. Raises Conflict or RateLimited if no migration can follow them."""
-    queue = operations.unfinished(ctx.database, uuid)
-    require_place_in_queue(OperationKind.MIGRATE, queue)
-    if instance := instances.get(ctx.database, uuid):
-        require_confirmed(instance, queue)
-    return queue
-
-
-def _leaver(
-    ctx: Context, task: Task, move: Move, queue: Sequence[OperationView], needed: Collection[str] = ()
-) -> Leaver:
+def _leaver(ctx: Context, task: Task, move: Move, needed: Collection[str] = ()) -> Leaver:
+    """Raises Busy or RateLimited if the instance must wait, and another error if it cannot move."""
+    queue = operations.unfinished(ctx.database, move.instance_uuid)
     current = reschedule.subject(ctx, move.instance_uuid)
     if current.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
@@ -379,21 +372,22 @@ def _leaver(
     for among in _without(ctx, _choices(ctx, task, move), needed):
         destinations = allowed_destinations(ctx, instance, None, among)
         requests.append(reschedule.leaving_request(ctx, current, Reason.MIGRATE, destinations=destinations))
+    require_accepted(OperationKind.MIGRATE, Situation(ctx.database, current.instance, queue))
 
     def make_plan(on: Candidate, operation_id: str) -> Plan:
         plan = reschedule.move_plan(current, Reason.MIGRATE, on)
-        operation = migrate.new_migration(operation_id, instance, on.node_id)
-        operation = migrate.for_task(operation, task, task.details["parallel"])
-        return migrate.with_migration(plan, operation, queue, by=task.by)
+        operation = migration_requests.new_migration(operation_id, instance, on.node_id)
+        operation = migration_requests.for_task(operation, task, DrainDetails.of(task.details).parallel)
+        return migration_requests.with_migration(plan, operation, queue, by=task.by)
 
     unstarted = replace(move, destination=move.failed_on, operation_id=None)
     return Leaver(move=unstarted, current=current, requests=requests, make_plan=make_plan)
 
 
-def _all_waiting(group: Group, cause: Move, why: str) -> list[Move]:
+def _all_waiting(companions: Companions, cause: Move, why: str) -> list[Move]:
     return [
         replace(move, state=MoveState.WAITING, why=why if move is cause else f"it waits for {cause.name}: {why}")
-        for move in group.unstarted
+        for move in companions.unstarted
     ]
 
 

@@ -5,16 +5,18 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import disk_snapshots, instances
+from fleet.ledger.records import instances
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
+from fleet.model.task_params import EvacuationDetails, VerdictDetails
 from fleet.names import qualified
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, history
-from fleet.services.operations.restore import require_fit
+from fleet.services.operations.snapshots.restore import require_fit
 from fleet.services.tasks.evacuation_verdicts import CHOOSE
 
 CHOICES_MAX: Final = 1000
@@ -56,7 +58,7 @@ def way_out(db: Database, task: Task) -> str:
     name_counts = Counter(move.name for move in task.moves)
     options = []
     for move in task.having(MoveState.FAILED):
-        tried = disk_snapshots.get(db, move.details.get("snapshot", ""))
+        tried = disk_snapshots.get(db, VerdictDetails.of(move.details).snapshot or "")
         older = history.predecessor(db, tried) if tried else None
         if older is not None:
             instance = qualified(move.namespace, move.name) if name_counts[move.name] == 1 else move.instance_uuid
@@ -71,7 +73,7 @@ def way_out(db: Database, task: Task) -> str:
 def require_used(task: Task, foreseen: Sequence[Move]) -> None:
     """Refuse a choice that the evacuation would ignore, such as one for a disk that is intact."""
     for move in foreseen:
-        action = move.details.get("action")
-        if move.instance_uuid in task.details.get("snapshots", {}) and action != EvacuationMethod.RESTORE:
+        action = VerdictDetails.of(move.details).action
+        if EvacuationDetails.of(task.details).snapshot_for(move.instance_uuid) and action != EvacuationMethod.RESTORE:
             why = move.why if move.destination is None and move.why else f"its action is {action}"
             raise Conflict(f"instance {move.name} would not get the chosen snapshot: {why}")

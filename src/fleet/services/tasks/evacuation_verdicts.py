@@ -1,33 +1,38 @@
 """What an evacuation does with one instance, and what that loses, in words for the operator."""
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import disk_snapshots, images, operations
+from fleet.ledger.records import images, operations
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_move import DiskMove
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import InstanceState, OperationKind, Origin
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeAbilities
-from fleet.model.operation import ONLY_DISKS, EvacuationMethod, MigrationStep
+from fleet.model.operation import EvacuationMethod, MigrationStep
+from fleet.model.operation_params import CleanParams
 from fleet.model.task import Task
+from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.model.timestamps import format_duration
 from fleet.placement.moves.receivers import surviving_pools
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import history
-from fleet.services.operations import clean, hardware_moves
-from fleet.services.recovery import ceph_level, disk_switches, fencing, moves_in_doubt, sole_writer
+from fleet.services.operations.acceptance import refusal_of
+from fleet.services.operations.moves import hardware_moves
+from fleet.services.operations.obstacles import Situation, When
+from fleet.services.recovery import ceph_level, disk_switches, loss, moves_in_doubt, sole_writer
 
 LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
 NO_ACTION: Final = "none"
-STAYS: Final = "stays"  # in the details of a move: the node is only blocked, which does not suffice for this instance
 NOTHING: Final = "Nothing."
 LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
 REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
@@ -53,20 +58,18 @@ class Verdict(NamedTuple):
     action: str
     data_lost: str
     why: str = ""
-    details: Mapping[str, Any] = {}  # further fields of its move
+    details: VerdictDetails = VerdictDetails()  # further fields of its move
     disk_actions: DiskActions = MappingProxyType({})  # empty if it has no disks to lose
     unconfirmed: Collection[str] = ()  # the names of kept disks whose files may be missing
     replaced_namesakes: Collection[str] = ()  # lost disks whose names the snapshot has for other disks
     is_provisional: bool = False  # the evacuation waits, and judges again
 
-    def as_details(self) -> dict[str, Any]:
-        details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
+    def as_details(self) -> VerdictDetails:
+        disks = None
         if disk_actions.data_disks_of(self.disk_actions):
-            entries = disk_actions.to_json(self.disk_actions)
-            details["disks"] = [
-                {**entry, "data_lost": self._lost_on(entry["name"], entry["fate"])} for entry in entries
-            ]
-        return details
+            lost_by_name = {disk.name: self._lost_on(disk.name, action) for disk, action in self.disk_actions.items()}
+            disks = VerdictDetails.disk_entries(self.disk_actions, lost_by_name)
+        return replace(self.details, action=str(self.action), data_lost=self.data_lost, disks=disks)
 
     def _lost_on(self, disk_name: str, action: DiskAction) -> str:
         if disk_name in self.replaced_namesakes:
@@ -74,10 +77,10 @@ class Verdict(NamedTuple):
         return f"It {_MAY_BE_BLANK}" if disk_name in self.unconfirmed else _LOST_BY_ACTION[action]
 
 
-def as_announced(verdict: Verdict, announced: Mapping[str, Any]) -> Verdict:
+def as_announced(verdict: Verdict, announced: VerdictDetails) -> Verdict:
     """Hold a new verdict to the details of the move, which the operator has agreed to."""
-    action = announced.get("action")
-    promised = set(disk_actions.names(disk_actions.from_json(announced.get("disks", ())), DiskAction.KEPT))
+    action = announced.action
+    promised = set(disk_actions.names(announced.actions, DiskAction.KEPT))
     is_agreed = action in REPLACING_METHODS and promised.issubset(
         disk_actions.names(verdict.disk_actions, DiskAction.KEPT)
     )
@@ -86,7 +89,7 @@ def as_announced(verdict: Verdict, announced: Mapping[str, Any]) -> Verdict:
         return Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
     if action == verdict.action and verdict.action not in REPLACING_METHODS:
         # Once lost, a guest that was told to stop counts as stopped.
-        return verdict._replace(data_lost=announced["data_lost"])
+        return verdict._replace(data_lost=announced.data_lost)
     return verdict
 
 
@@ -96,7 +99,7 @@ def verdict_on(
     """`peers` are all nodes, by id."""
     why = ceph_level.why_staying(ctx.database, task, instance)
     if why:
-        return Verdict(NO_ACTION, "Unknown: its node may be on or off.", why, details={STAYS: True})
+        return Verdict(NO_ACTION, "Unknown: its node may be on or off.", why, details=VerdictDetails(stays=True))
     unfinished = operations.unfinished(ctx.database, instance.uuid)
     # A migration that has delivered the guest here has not changed the instance's node yet.
     has_arrived = any(
@@ -108,9 +111,9 @@ def verdict_on(
         return Verdict(NO_ACTION, NOTHING, f"it is on node {instance.node}")
     if instance.external:
         return Verdict(NO_ACTION, "Unknown.", "it is external, and keeps its charge until its owner deletes it")
-    if fencing.has_no_guest(instance, unfinished):
+    if loss.has_no_guest(instance, unfinished):
         is_charged = operations.charged_node(ctx.database, instance.uuid) is not None
-        if is_charged and fencing.may_have_domain(ctx.database, instance.uuid):
+        if is_charged and loss.may_have_domain(ctx.database, instance.uuid):
             return Verdict(LOST, NOTHING, "it was never completed, but the node may have its domain")
         return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
     state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
@@ -123,10 +126,9 @@ def verdict_on(
     if state != InstanceState.STOPPED:
         memory = "Its memory, with unsaved writes."
         stranded = f"{memory} {stranded}"
-    if instance.origin is Origin.ADOPTED:
-        verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
-    elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
-        verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
+    refusal = refusal_of(OperationKind.EVACUATE, Situation(ctx.database, replace(instance, node=node.name)), When.SOON)
+    if refusal is not None:
+        verdict = Verdict(LOST, stranded, refusal.detail)
     elif instance.disk_move and instance.disk_move.is_in_doubt:
         verdict = _verdict_in_doubt(ctx, node, instance, instance.disk_move, memory)
     elif state == InstanceState.CREATING:
@@ -137,11 +139,11 @@ def verdict_on(
                 ctx, task, instance, reachable, Verdict(LOST, stranded, disk_actions=untouched)
             )
         else:
-            intact = "Its disks are intact." if instance.data_disks else "Its disk is intact."
-            if instance.unconfirmed_disks:
-                intact = "Its disks are reachable."
-            verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {intact}", disk_actions=untouched)
-        if reachable and task.details["rebuild"] and not has_arrived and _may_have_left(ctx, node, instance):
+            # Only the new node looks at the disks, so this says no more than the ledger knows.
+            place = "Its disks are in shared pools." if instance.data_disks else "Its disk is in a shared pool."
+            verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {place}", disk_actions=untouched)
+        may_rebuild = EvacuationDetails.of(task.details).rebuild
+        if reachable and may_rebuild and not has_arrived and _may_have_left(ctx, node, instance):
             data_lost = f"{verdict.data_lost} {LOST_IN_DOUBT}" if unreachable else LOST_IN_DOUBT
             verdict = verdict._replace(data_lost=data_lost)
     verdict = _with_unconfirmed_disks(instance, verdict)
@@ -191,7 +193,7 @@ def _with_devices(ctx: Context, task: Task, instance: InstanceView, verdict: Ver
     names = ", ".join(hardware_moves.device_names(ctx.database, instance))
     if not names or verdict.action in {LOST, EvacuationMethod.CREATE}:
         return verdict
-    if not task.params.get("replaces_devices"):
+    if not EvacuationTaskParams.of(task.params).replaces_devices:
         why = f"the data on its devices ({names}) would stay behind, so only `fleet node evacuate` moves it"
         return Verdict(LOST, memory_lost, why)
     others = verdict.data_lost.removeprefix(NOTHING).strip()
@@ -207,14 +209,14 @@ def _verdict_without_disk(
     if instance.protected:
         return lost._replace(why=f"{problem}, and a protected instance is never rebuilt")
     db = ctx.database
-    restore = task.details.get("restore")  # compat(0.1.0): its tasks lack the key
+    options = EvacuationDetails.of(task.details)
     ancestor = history.newest_ancestor(db, instance)
-    if chosen_uuid := task.details.get("snapshots", {}).get(instance.uuid):
+    if chosen_uuid := options.snapshot_for(instance.uuid):
         chosen = disk_snapshots.get(db, chosen_uuid)
         if chosen is None:
             return lost._replace(why="the snapshot that was chosen for it has been deleted")
         ancestor = history.Ancestor(chosen, is_certain=True)
-    if ancestor is not None and (restore or chosen_uuid):
+    if ancestor is not None and (options.restore or chosen_uuid):
         try:
             return _restoring(ctx, instance, ancestor.snapshot, reachable, is_certain=ancestor.is_certain)
         except Conflict as error:
@@ -226,10 +228,10 @@ def _verdict_without_disk(
             advice = f"--restore uses {_of_other_origin(ancestor.snapshot)}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
-    if instance.pool not in reachable and _is_imported(ctx, instance):
-        problem += ", and an imported root disk has no image to rebuild it from"
+    if instance.pool not in reachable and (obstacle := _why_no_image(ctx, instance)):
+        problem += f", and {obstacle}"
         return lost._replace(why=f"{problem}; {advice}" if advice else problem)
-    if task.details["rebuild"]:
+    if options.rebuild:
         unused = f" Note that {advice}." if advice else ""
         data_lost = "All its data: it gets a new disk from its image."
         if instance.data_disks:
@@ -238,14 +240,18 @@ def _verdict_without_disk(
         return Verdict(EvacuationMethod.REBUILD, data_lost + unused, disk_actions=actions)
     if advice:
         return lost._replace(why=f"{problem}; {advice}")
-    lacking = "it has no snapshot, and " if restore else ""
+    lacking = "it has no snapshot, and " if options.restore else ""
     effect = "starts it without that data" if instance.data_disks else "recreates it without its data"
     return lost._replace(why=f"{lacking}{problem}; --rebuild {effect}")
 
 
-def _is_imported(ctx: Context, instance: InstanceView) -> bool:
+def _why_no_image(ctx: Context, instance: InstanceView) -> str | None:
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
-    return image is not None and not image.has_file
+    if image is None or image.has_file:
+        return None
+    if image.is_stand_in:
+        return f"the ledger was rebuilt without image {image.name}, from which --rebuild would make it"
+    return "an imported root disk has no image to rebuild it from"
 
 
 def _restoring(
@@ -270,10 +276,10 @@ def _restoring(
         data_lost += f" All data on its disk {name}: {_NAMESAKE}"
     if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
-    details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
+    details = VerdictDetails(snapshot=snapshot.uuid, snapshot_age_seconds=age_seconds)
     installed = disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT)
     if len(installed) < len(snapshot.disks):
-        details[ONLY_DISKS] = list(installed)
+        details = replace(details, only_disks=list(installed))
     return Verdict(
         EvacuationMethod.RESTORE, data_lost, details=details, disk_actions=actions, replaced_namesakes=replaced
     )
@@ -289,6 +295,6 @@ def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool
     """Whether the node was copying the guest. With `--rebuild`, the evacuation does not wait for a dead destination."""
     for operation in operations.all_open(ctx.database, instance.uuid):
         is_copying = operation.kind is OperationKind.MIGRATE and operation.node_id == node.node_id
-        if is_copying or operation.params.get(clean.ASSUMED) == node.node_id:
+        if is_copying or CleanParams.of(operation.params).assumed_node_id == node.node_id:
             return True
     return False

@@ -12,7 +12,7 @@ from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, Operat
 from fleet.model.operation import OperationView
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.operations.node_queries import domains_if_answering
+from fleet.services.operations.node.node_queries import domains_if_answering
 
 OPERATIONS_READ: Final = 50
 _BOOTING: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "evacuate")))

@@ -14,15 +14,14 @@ from fleet.ledger.checks import maintenance_progress
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import displaced_guests, instances, maintenance_guests, operations, tasks
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import (
     IN_WAVE,
-    PLAN_AT,
-    RESTARTED,
     SETTLE_SECONDS_DEFAULT,
     Maintenance,
     MaintenanceState,
@@ -33,6 +32,7 @@ from fleet.model.maintenance import (
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
+from fleet.model.task_params import MaintenanceParams
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
@@ -93,7 +93,7 @@ def start(
         members.append(replace(member, state=MaintenanceState.LEFT_OUT, why=why) if why else member)
     if dry_run:
         return _forecast(ctx, planner, task, members)
-    new = replace(task, id=ctx.new_uuid(), params={RESTARTED: _still_settling(ctx, options)})
+    new = replace(task, id=ctx.new_uuid(), params=MaintenanceParams(restarted=_still_settling(ctx, options)).stored())
     ctx.database.unit(lambda conn: maintenance_nodes.begin(conn, new, members))
     return latest(ctx)
 
@@ -103,7 +103,7 @@ def _still_settling(ctx: Context, options: Options) -> dict[str, int]:
     return {
         uuid: at_us
         for last in tasks.listing(ctx.database, 1, kind=TaskKind.MAINTENANCE)
-        for uuid, at_us in last.params.get(RESTARTED, {}).items()
+        for uuid, at_us in MaintenanceParams.of(last.params).restarted.items()
         if options.settled_at_us(at_us) > last.read_at
     }
 
@@ -118,7 +118,7 @@ def latest(ctx: Context) -> Maintenance:
 
 
 def _power_cuts(ctx: Context, task: Task, members: Sequence[Member]) -> list[str]:
-    if not task.details["stop_unmovable"]:
+    if not Options.of(task.details).stop_unmovable:
         return []
     drained = {member.node for member in members if member.drain_id}
     cuts = operations.power_cuts(ctx.database, task.created_at or 0, task.finished_at or task.read_at)
@@ -175,7 +175,7 @@ def proceed(ctx: Context, node: str, *, by: str = "") -> str:
     elif member.state in {MaintenanceState.READY, MaintenanceState.FINISHED}:  # a repeat
         awaited = []
     else:
-        if is_left_out and not (Options.of(task).stop_unmovable and _has_driver(ctx, node)):
+        if is_left_out and not (Options.of(task.details).stop_unmovable and _has_driver(ctx, node)):
             raise Conflict(f"no sibling keeps node {node} out: {member.why}")
         check = _stop_check(ctx, task, [guest.uuid for guest in instances.guests(ctx.database, node)])
         awaited = [obstacle.sibling for obstacle in check.obstacles().get(node, ())]
@@ -228,7 +228,7 @@ def step(ctx: Context, task: Task) -> None:
         _explain(ctx, task, f"wave {progress.wave_to_resume} has finished; {pause}")
         return
     waiting = [member for member in members if member.state is MaintenanceState.WAITING]
-    if waiting and task.read_at < task.params.get(PLAN_AT, 0):
+    if waiting and task.read_at < MaintenanceParams.of(task.params).plan_at:
         return
     returns = put_back.advance(ctx)
     if returns:
@@ -254,7 +254,7 @@ def _why_returns_wait(ctx: Context, returns: Task, next_node: str) -> str:
 
 def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int) -> None:
     db = ctx.database
-    options = Options.of(task)
+    options = Options.of(task.details)
     planner = Planner(ctx, ignore_pins=options.ignore_pins, ignore_reserve=options.ignore_reserve)
     unmovable = _by_node(planner.unmovable(member.node for member in waiting))
     registered = node_names.ids(db)
@@ -271,7 +271,7 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
         return
     check = _stop_check(ctx, task, [guest.uuid for node in candidates for guest in unmovable[node]])
     held = check.obstacles()
-    wave = planner.next_wave(list(candidates), task.details["nodes_at_once"], held, check.apart())
+    wave = planner.next_wave(list(candidates), Options.of(task.details).nodes_at_once, held, check.apart())
     if not wave.nodes and _leave_out(ctx, task, held):
         return
     wave.blocked.update({node: maintenance_siblings.why_waiting(node, found) for node, found in held.items()})
@@ -286,11 +286,11 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
         db.unit(lambda conn: tasks.set_reason(conn, task, f"no node can go: {_obstacles(wave.blocked)}"))
         settled_at = [obstacle.ends_at_us for found in held.values() for obstacle in found if obstacle.ends_at_us]
         plan_at = min([task.read_at + PLAN_AGAIN_SECONDS * 1_000_000, *settled_at])
-        db.unit(lambda conn: tasks.patch_params(conn, task.id, {PLAN_AT: plan_at}))
+        db.unit(lambda conn: tasks.patch_params(conn, task.id, MaintenanceParams.patch(plan_at=plan_at)))
 
 
 def _stop_check(ctx: Context, task: Task, uuids: Iterable[str]) -> StopCheck:
-    pages = chunks(sorted(uuids) if Options.of(task).stop_unmovable else [], INSTANCES_PER_READ)
+    pages = chunks(sorted(uuids) if Options.of(task.details).stop_unmovable else [], INSTANCES_PER_READ)
     guests = (guest for page in pages for guest in instances.listing(ctx.database, None, len(page), uuids=page))
     return StopCheck(ctx, task, guests)
 
@@ -337,9 +337,10 @@ def _why_left_out(ctx: Context, task: Task, unmovable: Sequence[Unmovable]) -> s
     for instance in guests:
         if instance.external:
             return f"instance {instance.name} is external, so fleet can neither move nor stop it"
-    if task.details["stop_unmovable"] or not guests:  # they may have been deleted meanwhile
+    options = Options.of(task.details)
+    if options.stop_unmovable or not guests:  # they may have been deleted meanwhile
         return None
-    return maintenance_wave.needs_consent(guests, ignores_pins=task.details["ignore_pins"])
+    return maintenance_wave.needs_consent(guests, ignores_pins=options.ignore_pins)
 
 
 def _forecast(ctx: Context, planner: Planner, task: Task, members: Sequence[Member]) -> Maintenance:
@@ -351,7 +352,7 @@ def _forecast(ctx: Context, planner: Planner, task: Task, members: Sequence[Memb
             why = maintenance_siblings.why_left_out(obstacles)
             by_node[node] = replace(by_node[node], state=MaintenanceState.LEFT_OUT, why=why)
             waiting.remove(node)
-    waves = planner.forecast(waiting, task.details["nodes_at_once"], check.apart())
+    waves = planner.forecast(waiting, Options.of(task.details).nodes_at_once, check.apart())
     for number, wave in enumerate(waves, 1):
         by_node |= {node: replace(by_node[node], wave=number) for node in wave.nodes}
         if not wave.nodes:

@@ -10,11 +10,11 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import PARALLEL, Task, TaskKind
+from fleet.model.task_params import DrainDetails, WaveMoveDetails
 from fleet.placement.moves.waves import Apart, Wave, Waves
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
-from fleet.services.operations.migration_destinations import allowed_destinations
-from fleet.services.scheduling.reschedule import PLACEABLE
+from fleet.services.operations.moves.migration_destinations import allowed_destinations
 from fleet.services.tasks import drain, restart_plan, steps
 from fleet.services.tasks.planned_moves import Survey, readings
 
@@ -87,19 +87,13 @@ class Planner:
     def drain_of(self, wave: Wave, node: str) -> Task:
         """Return the drain of a node of the wave, ready to be stored. It leaves stopped and unmovable guests alone."""
         staying = self._waves.unmovable(node)
-        details = {
-            "destinations": None,
-            "any": True,
-            "parallel": PARALLEL,
-            "ignore_pins": self._ignore_pins,
-            "staying": sorted(staying),
-        }
-        task = Task(kind=TaskKind.DRAIN, node=node, details=details)
+        details = DrainDetails(parallel=PARALLEL, ignore_pins=self._ignore_pins, staying=sorted(staying))
+        task = Task(kind=TaskKind.DRAIN, node=node, details=details.stored())
         residents = drain.leaving(self._ctx, task, self._nodes.node_ids[self._nodes.index[node]])
         moves = []
         for move in steps.new_moves(task, residents):
             destination = wave.destinations.get(move.instance_uuid)
-            moves.append(replace(move, destination=destination, details={"planned": destination}))
+            moves.append(replace(move, destination=destination, details=WaveMoveDetails(planned=destination).stored()))
         return replace(task, moves=tuple(moves))
 
     def _known(self, nodes: Iterable[str]) -> list[str]:
@@ -116,12 +110,12 @@ class Planner:
                 "it stays there while it is stopped" if instance.is_off else "--ignore-pins moves it away and back"
             )
             return f"the instance is pinned to node {instance.pin}; {outlook}"
+        if instance.state in {InstanceState.CREATING, InstanceState.DELETING}:  # its drain waits for the result
+            instance = replace(instance, state=InstanceState.RUNNING)
         try:
             allowed_destinations(self._ctx, instance.without_pin() if self._ignore_pins else instance, None, None)
         except Conflict as error:
             return error.detail
         if instance.request.get("gpus"):
             return "the instance has GPUs, and stays on its node while it is stopped"
-        if instance.state not in {*PLACEABLE, InstanceState.CREATING, InstanceState.DELETING}:
-            return f"the instance is in state {instance.state}"
         return None

@@ -8,12 +8,12 @@ from contextlib import suppress
 from functools import partial
 
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.ledger.records import maintenance_guests, tasks
+from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
-from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.task import TaskKind
 from fleet.services.base.context import Context
-from fleet.services.operations.power import POWERED, queue_power_change
+from fleet.services.operations.power.power import queue_power_change
 from fleet.services.tasks import steps
 from fleet.services.tasks.guest_health import GuestHealth, GuestHistory
 from fleet.services.tasks.maintenance_siblings import Siblings

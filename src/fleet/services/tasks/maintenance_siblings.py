@@ -19,12 +19,14 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.ledger.records import kin, maintenance_guests, tasks
+from fleet.ledger.records.instance_queries import kin
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.lifecycle import InstanceState
-from fleet.model.maintenance import RESTARTED, WAIVED, Options
+from fleet.model.maintenance import Options
 from fleet.model.siblings import Group, SiblingIndex
 from fleet.model.task import Task
+from fleet.model.task_params import MaintenanceParams
 from fleet.services.base.context import Context
 from fleet.services.tasks import steps
 from fleet.services.tasks.guest_health import GuestHealth, GuestHistory
@@ -72,7 +74,7 @@ class StopCheck:
     ) -> None:
         db = ctx.database
         self._health = GuestHealth(ctx, asks_nodes=bool(task.id))  # a dry run must not wait for a dead node
-        self._options = Options.of(task)
+        self._options = Options.of(task.details)
         self._stopped_on = maintenance_guests.nodes_by_uuid(db)
         self._task = tasks.get(db, task.id) or task  # read second, because a restarted guest passes from there to here
         self._drained = maintenance_nodes.drained(db, task.id)
@@ -109,7 +111,7 @@ class StopCheck:
         return {node: sorted(by_node[node]) for node in sorted(by_node)}
 
     def _counts_for(self, node: str, sibling: GuestHistory) -> bool:
-        waived = self._task.params.get(WAIVED, {}).get(node, ())
+        waived = MaintenanceParams.of(self._task.params).waived_on(node)
         return sibling.instance.node != node and sibling.instance.uuid not in waived
 
     def _judge(self, sibling: GuestHistory) -> Obstacle | None:
@@ -117,7 +119,7 @@ class StopCheck:
         uuid = instance.uuid
         subject = f"the sibling {sibling.name}" + (f" on {instance.node}" if instance.node else "")
         down = self._health.down(sibling)
-        restarted_at_us = self._task.params.get(RESTARTED, {}).get(uuid)
+        restarted_at_us = MaintenanceParams.of(self._task.params).restarted.get(uuid)
         reboots = sibling.boots_after(restarted_at_us) if restarted_at_us else []
         keeps_rebooting = len(reboots) > REBOOTS_MAX
         if down or uuid in self._stopped_on:

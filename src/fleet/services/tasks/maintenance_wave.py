@@ -8,19 +8,21 @@ from contextlib import suppress
 
 from fleet.ledger.nodes import drains, maintenance_nodes, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import instances, maintenance_guests, operations, tasks
+from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, WAIVED, MaintenanceState, Member
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member, Options
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import MoveState, Task, TaskState
+from fleet.model.task_params import DrainDetails, MaintenanceParams
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.operations import end_rescue
-from fleet.services.operations.cancel import cancel
-from fleet.services.operations.node_queries import domains_if_answering
-from fleet.services.operations.power import queue_power_change
+from fleet.services.operations.engine.cancel import cancel
+from fleet.services.operations.node.node_queries import domains_if_answering
+from fleet.services.operations.power import end_rescue
+from fleet.services.operations.power.power import queue_power_change
 from fleet.services.tasks import maintenance_restart, steps
 from fleet.services.tasks.guest_health import GuestHealth
 from fleet.services.tasks.maintenance_restart import BY
@@ -133,7 +135,7 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     if domains is None:
         return SILENT
     running = {domain.uuid: domain.name for domain in domains if domain.state.holds_capacity}
-    staying = set(drain.details["staying"] if drain else ())
+    staying = set(DrainDetails.of(drain.details).staying or ()) if drain else set()
     # No guest is stopped while something else keeps the node from being ready.
     others = [name for uuid, name in running.items() if uuid not in staying]
     if others and drain and drain.state is TaskState.FAILED:
@@ -144,16 +146,16 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
         active = ctx.database.unit(lambda conn: maintenance_nodes.make_ready(conn, member))
         return f"it waits for the operations of {steps.listed(active)}" if active else None
     names = sorted(instances.names_by_uuid(ctx.database, running.keys()).values())
-    options = steps.get(ctx, member.task_id).details
-    if not options["stop_unmovable"]:  # they were off when the wave began
+    options = Options.of(steps.get(ctx, member.task_id).details)
+    if not options.stop_unmovable:  # they were off when the wave began
         guests = instances.listing(ctx.database, None, len(running), uuids=list(running))
-        why = needs_consent(guests, ignores_pins=options["ignore_pins"])
+        why = needs_consent(guests, ignores_pins=options.ignore_pins)
         ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
         return None
     if _postpone_for_siblings(ctx, member, running.keys() - held.keys(), siblings):
         return None
     for uuid in running:
-        _stop(ctx, member, uuid, options.get("shutdown_seconds"))
+        _stop(ctx, member, uuid, options.shutdown_seconds)
     return f"it waits for {steps.listed(names)} to stop"
 
 
@@ -225,7 +227,8 @@ def _reopen(ctx: Context, member: Member, node: NodeView, siblings: Siblings) ->
         maintenance_restart.advance(ctx, siblings, member.node)
     awaited = set(maintenance_guests.nodes_by_uuid(ctx.database, member.node))
     if awaited:
-        awaited.difference_update(steps.get(ctx, member.task_id).params.get(WAIVED, {}).get(member.node, ()))
+        params = MaintenanceParams.of(steps.get(ctx, member.task_id).params)
+        awaited.difference_update(params.waived_on(member.node))
     if awaited:  # it stays closed, because the work on it may be the reason
         return maintenance_restart.why_waiting(ctx, member.node, awaited)
     ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED))

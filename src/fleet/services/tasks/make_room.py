@@ -6,20 +6,28 @@ While it runs, the stage `held_room` keeps other instances off the nodes that it
 from dataclasses import replace
 
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.records import instances, rebalancing, tasks
-from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records import instances
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.model import closed_pools
-from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
+from fleet.model.task_params import MakeRoomDetails, MakeRoomParams
 from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, nodes_to_hold, plan_room, possible_targets
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.operations import joining, wait_queue
-from fleet.services.operations.new_instance import Created, place_new, placement_request, prepare, replayed, with_image
+from fleet.services.operations.creation import joining, wait_queue
+from fleet.services.operations.creation.new_instance import (
+    Created,
+    place_new,
+    placement_request,
+    prepare,
+    replayed,
+    with_image,
+)
 from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.advice import rehearsal_after_moves
 from fleet.services.scheduling.place import Refusal
@@ -35,7 +43,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     frame = ctx.views.peek().frame
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
-    task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
+    task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params=MakeRoomParams(since=since).stored())
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
     if is_too_large or not len(possible_targets(placement, frame)):
         return task
@@ -57,10 +65,9 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
         return replace(task, reason="the moves that make room are not proven to keep the failure reserve")
     seconds = survey.expected_seconds(moves)
     held = [frame.nodes.node_ids[at] for at in nodes_to_hold(placement, frame, planned or ())]
-    params = {**task.params, "held_node_ids": held}
-    return replace(
-        task, moves=moves, reason="", params=params, expected_seconds=seconds, details={"minimal": is_proven}
-    )
+    params = MakeRoomParams(since=since, held_node_ids=held).stored()
+    details = MakeRoomDetails(minimal=is_proven).stored()
+    return replace(task, moves=moves, reason="", params=params, expected_seconds=seconds, details=details)
 
 
 def create(
@@ -76,11 +83,16 @@ def create(
         task = preview(ctx, namespace, request)
         if task.moves:
             held_for = [new.uuid, *(move.instance_uuid for move in task.moves)]
-            params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds, "held_for": held_for}
-            if request.wait_for_capacity_seconds:
-                params[BINDING_DEADLINE] = True
-            details = {**task.details, "instance": new.uuid}
-            return wait_queue.join(ctx, new, result, replace(task, id=new.uuid, by=by, details=details, params=params))
+            wait_seconds = request.wait_for_capacity_seconds
+            params = replace(
+                MakeRoomParams.of(task.params),
+                wait_seconds=wait_seconds,
+                held_for=held_for,
+                binding_deadline=bool(wait_seconds),
+            )
+            details = replace(MakeRoomDetails.of(task.details), instance=new.uuid)
+            task = replace(task, id=new.uuid, by=by, details=details.stored(), params=params.stored())
+            return wait_queue.join(ctx, new, result, task)
         if result.transient and result.decision is not None:  # moves might help, once the other task has ended
             tasks.require_none_running(ctx.database, TaskKind.MAKE_ROOM)
         return wait_queue.join(
@@ -101,14 +113,15 @@ def step(ctx: Context, task: Task) -> None:
         elif not task.having(MoveState.MOVING):
             steps.finish(ctx, task, TaskState.DONE, f"instance {instance.name} was placed on node {instance.node}")
         return
+    params = MakeRoomParams.of(task.params)
     sources = sorted({move.source for move in task.moves})
     all_moved = planned_moves.advance(
-        ctx, task, lambda: rebalancing.arrival(ctx.database, task.id, task.params["since"], sources)
+        ctx, task, lambda: rebalancing.arrival(ctx.database, task.id, params.since, sources)
     )
     if not all_moved:
         return
     # The node's measurements show the room only with its next sample.
-    if "moved_at" not in task.params:
-        steps.save(ctx, task, params={**task.params, "moved_at": task.read_at})
-    elif task.read_at - task.params["moved_at"] > ctx.configuration().node_metrics_max_age_seconds * 10**6:
+    if params.moved_at is None:
+        steps.save(ctx, task, params=replace(params, moved_at=task.read_at))
+    elif task.read_at - params.moved_at > ctx.configuration().node_metrics_max_age_seconds * 10**6:
         steps.finish(ctx, task, TaskState.FAILED, f"the instance does not fit after all moves: {instance.wait_reason}")

@@ -9,16 +9,18 @@ from typing import Any, Final
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import abilities, loads
-from fleet.ledger.records import instances, rebalancing
+from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.task_state import rebalancing
 from fleet.model import cpu_features
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import POWERED, InstanceState
 from fleet.model.load import GuestLoad
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
+from fleet.model.task_params import PlannedMoveDetails
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.cpu_demand import Reading
@@ -26,14 +28,13 @@ from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.placement.moves.receivers import migration_group
 from fleet.placement.moves.relief import SETTLE_SECONDS
 from fleet.services.base.context import Context
-from fleet.services.operations.migrate import Migrating
-from fleet.services.operations.migration_destinations import require_movable
+from fleet.services.operations.moves.migration_destinations import require_movable
+from fleet.services.operations.moves.migration_requests import Migrating
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.reschedule import PLACEABLE, ChargedInstance, original_request, request_body
+from fleet.services.scheduling.reschedule import ChargedInstance, original_request, request_body
 from fleet.services.tasks import restart_plan, steps
 
 PARALLEL: Final = 8  # and one for each node
-TIMER: Final = "timer"  # who starts an automatic run
 RETRY_SECONDS: Final = 5
 AFTER_A_CHANGE: Final = "finished moves remain, and a new run continues from there"
 
@@ -80,7 +81,7 @@ class Survey:
                 destination=move.destination,
                 state=MoveState.WAITING if at and move.waits else MoveState.PLANNED,
                 why=move.why,
-                details={"repairs": move.repairs} if move.repairs else {},
+                details=PlannedMoveDetails(repairs=move.repairs or None).stored(),
                 **self.names[move.instance],
             )
             for at, move in enumerate(planned)
@@ -160,12 +161,12 @@ class Survey:
         if source.storage_problem or any(disk.pool in offline for disk in request.disks):
             return "with an offline pool"
         try:
-            require_movable(instance)
+            require_movable(self._ctx.database, instance)
         except Conflict:
             return "pinned" if instance.is_on_pin else "unable to migrate"
         if instance.uuid in self._busy:
             return "busy"
-        if instance.node not in self.groups or instance.state not in PLACEABLE:
+        if instance.node not in self.groups or instance.state not in POWERED:
             return "unable to migrate"
         return "resting" if instance.uuid in self._resting else None
 
@@ -230,7 +231,7 @@ def can_join(move: Move, busy_nodes: set[str | None]) -> bool:
 
 
 def unrefused(move: Move) -> Move:
-    return replace(move, details={name: value for name, value in move.details.items() if name != "refusal"})
+    return replace(move, details=replace(PlannedMoveDetails.of(move.details), refusal=None).stored())
 
 
 def start(ctx: Context, task: Task, move: Move, *, given_up: MoveState) -> bool:
@@ -251,7 +252,8 @@ def start(ctx: Context, task: Task, move: Move, *, given_up: MoveState) -> bool:
     # An earlier move counts on both nodes until it ends, and in its source's measurements until the next sample.
     may_clear = move.attempts == 0 or result.transient
     if may_clear and move.attempts * RETRY_SECONDS < ctx.configuration().node_metrics_max_age_seconds:
-        waiting = replace(tried, state=MoveState.WAITING, details={**move.details, "refusal": result.detail})
+        details = replace(PlannedMoveDetails.of(move.details), refusal=result.detail)
+        waiting = replace(tried, state=MoveState.WAITING, details=details.stored())
         steps.save(ctx, task, replace(waiting, retry_at=task.read_at + RETRY_SECONDS * 10**6))
     else:
         steps.save(ctx, task, replace(tried, state=given_up, why=result.detail))

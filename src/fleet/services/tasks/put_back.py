@@ -17,15 +17,16 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.nodes import drains, maintenance_nodes, node_names, node_registry
-from fleet.ledger.records import displaced_guests, rebalancing, tasks
-from fleet.ledger.records.displaced_guests import Note
+from fleet.ledger.records.task_state import displaced_guests, rebalancing, tasks
+from fleet.ledger.records.task_state.displaced_guests import Note
 from fleet.model.errors import Conflict
 from fleet.model.maintenance import IN_WAVE, MaintenanceState
 from fleet.model.node import NodeState
 from fleet.model.task import PARALLEL, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task_params import DrainDetails, RebalanceDetails, WaveMoveDetails
 from fleet.services.base.context import Context
-from fleet.services.operations.forecast import Forecast
-from fleet.services.tasks import displaced, drain, group_moves, restart_plan, steps
+from fleet.services.operations.moves.forecast import Forecast
+from fleet.services.tasks import companion_moves, displaced, drain, restart_plan, steps
 from fleet.services.tasks.displaced import Displaced
 
 TASKS_MAX: Final = 3
@@ -47,7 +48,7 @@ def advance(ctx: Context) -> Task | None:
     displaced_guests.forget(db, notes.keys() - moving - {guest.instance.uuid for guest in guests})
     running = tasks.running(db, TaskKind.REBALANCE)
     if running:
-        return running if guests or running.details.get("put_back") else None
+        return running if guests or running.is_put_back else None
     closed = {member.node for member in in_wave}
     given_up = _given_up(ctx, notes)
     guests = [guest for guest in guests if guest.instance.uuid not in given_up]
@@ -55,13 +56,12 @@ def advance(ctx: Context) -> Task | None:
     moves = _plan(ctx, guests) if guests else []
     if not moves:
         return None
-    # compat(0.3.0): its reconciler sees an ordinary rebalance. With this minimum gain, it skips every move.
     task = Task(
         id=ctx.new_uuid(),
         kind=TaskKind.REBALANCE,
         moves=tuple(replace(move, position=position) for position, move in enumerate(moves)),
-        details={"put_back": True, "min_gain": 100},
-        params={**rebalancing.fingerprint(db), "max_moves": 0},
+        details=RebalanceDetails(put_back=True).stored(),
+        params=replace(rebalancing.fingerprint(db), max_moves=0).stored(),
         by=TaskKind.MAINTENANCE.value,
     )
     with suppress(Conflict):  # an operator has just started a rebalance
@@ -71,7 +71,7 @@ def advance(ctx: Context) -> Task | None:
 
 def missing_nodes(ctx: Context, task: Task) -> list[str]:
     """Return the missing nodes that hold up a put-back. An operator's own rebalance has none."""
-    if not task.details.get("put_back"):
+    if not task.is_put_back:
         return []
     names = {name for move in task.having(MoveState.MOVING) for name in (move.source, move.destination) if name}
     nodes = node_registry.named(ctx.database, sorted(names)) if names else []
@@ -95,7 +95,9 @@ def step(ctx: Context, task: Task) -> None:
 def _start_moves(ctx: Context, task: Task) -> None:
     by_route = defaultdict(list)
     for move in task.moves:
-        by_route[move.source, move.details["planned"]].append(move)
+        planned_node = WaveMoveDetails.of(move.details).planned
+        assert planned_node is not None
+        by_route[move.source, planned_node].append(move)
     for (source, destination), moves in by_route.items():
         part = _as_drain(replace(task, moves=tuple(moves)), source, [destination])
         planned = part.having(MoveState.PLANNED)
@@ -112,7 +114,8 @@ def _start_moves(ctx: Context, task: Task) -> None:
 
 
 def _as_drain(task: Task, source: str, destinations: Sequence[str]) -> Task:
-    return replace(task, node=source, details={"destinations": destinations, "any": False, "parallel": PARALLEL})
+    details = DrainDetails(destinations=destinations, any=False, parallel=PARALLEL)
+    return replace(task, node=source, details=details.stored())
 
 
 def _given_up(ctx: Context, notes: Mapping[str, Note]) -> set[str]:
@@ -140,7 +143,7 @@ def _plan(ctx: Context, guests: Sequence[Displaced]) -> list[Move]:
             for move in foreseen:
                 if move.instance_uuid not in moved:
                     moved[move.instance_uuid] = move.destination or ""
-                    moves.append(replace(move, details={"planned": move.destination}))
+                    moves.append(replace(move, details=WaveMoveDetails(planned=move.destination).stored()))
             if foreseen:
                 break
     return moves
@@ -164,7 +167,7 @@ def _choices(guest: Displaced, nodes: Sequence[str], moved: Mapping[str, str]) -
 
 
 def _foresee(ctx: Context, forecast: Forecast, guest: Displaced, destinations: Sequence[str]) -> list[Move]:
-    """Return the guest's move, or the moves of its group if it cannot go alone. Empty: it cannot go."""
+    """Return the guest's move, or also those of its companions if it cannot go alone. Empty: it cannot go."""
     uuid = guest.instance.uuid
     node = node_registry.get(ctx.database, guest.instance.node or "")
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)} if node else {}
@@ -172,13 +175,16 @@ def _foresee(ctx: Context, forecast: Forecast, guest: Displaced, destinations: S
         return []
     task = _as_drain(Task(kind=TaskKind.DRAIN), node.name, destinations)
     # As in a wave, no operator has seen a preview, so a move with a warning waits.
-    moves = [replace(move, details={"planned": None}) for move in steps.new_moves(task, residents.values())]
+    moves = [
+        replace(move, details=WaveMoveDetails(planned=None).stored())
+        for move in steps.new_moves(task, residents.values())
+    ]
     (own,) = (move for move in moves if move.instance_uuid == uuid)
     (alone,) = drain.foresee(ctx, task, Forecast(ctx), node, residents, own)
-    unit: Move | group_moves.Group = own
+    unit: Move | companion_moves.Companions = own
     if alone.state is not MoveState.PLANNED:
-        (unit,) = group_moves.units(ctx, replace(task, moves=tuple(moves)), [own])
-        if unit is own or len(destinations) > 1:  # `step` keeps a group together only on one route
+        (unit,) = companion_moves.units(ctx, replace(task, moves=tuple(moves)), [own])
+        if unit is own or len(destinations) > 1:  # `step` keeps companions together only on one route
             return []
     foreseen = drain.foresee(ctx, task, forecast, node, residents, unit)
     planned = [move for move in foreseen if move.state is MoveState.PLANNED]

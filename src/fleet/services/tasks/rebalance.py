@@ -15,9 +15,11 @@ from collections.abc import Collection, Iterable
 from dataclasses import asdict, replace
 from typing import Final
 
-from fleet.ledger.records import instances, rebalancing, tasks
+from fleet.ledger.records import instances
+from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.model.lifecycle import InstanceState
-from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import TIMER, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task_params import BalanceDetails, PlannedMoveDetails, RebalanceDetails, RebalanceParams
 from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.loads import Loads
 from fleet.placement.moves.rebalance import Strands, plan_rebalance
@@ -57,20 +59,19 @@ def preview(
         kind=TaskKind.REBALANCE,
         moves=moves,
         expected_seconds=survey.expected_seconds(moves),
-        details={
-            "imbalance_before": plan.before.imbalance,
-            "imbalance_after": plan.after.imbalance,
-            "cpu_spread_before": plan.before.cpu_spread,
-            "cpu_spread_after": plan.after.cpu_spread,
-            "memory_spread_before": plan.before.memory_spread,
-            "memory_spread_after": plan.after.memory_spread,
-            "broken_before": plan.broken_before,
-            "broken_after": plan.broken_after,
-            "min_gain": min_gain,
-            "left_out": dict(survey.left_out),
-            "plans": 1,
-        },
-        params={**fingerprint, "max_moves": max_moves},
+        details=BalanceDetails(
+            imbalance_before=plan.before.imbalance,
+            imbalance_after=plan.after.imbalance,
+            cpu_spread_before=plan.before.cpu_spread,
+            cpu_spread_after=plan.after.cpu_spread,
+            memory_spread_before=plan.before.memory_spread,
+            memory_spread_after=plan.after.memory_spread,
+            broken_before=plan.broken_before,
+            broken_after=plan.broken_after,
+            min_gain=min_gain,
+            left_out=dict(survey.left_out),
+        ).stored(),
+        params=replace(fingerprint, max_moves=max_moves).stored(),
         reason="" if moves else _no_move(min_gain),
         by=by,
     )
@@ -101,12 +102,13 @@ def step(ctx: Context, task: Task) -> None:
         return
     if task.having(MoveState.MOVING) or (may_continue and _plan_again(ctx, task)):
         return
-    _finish(ctx, task, "" if task.moves else task.params.get("reason") or _no_move(task.details["min_gain"]))
+    why_empty = RebalanceParams.of(task.params).reason or _no_move(RebalanceDetails.of(task.details).min_gain)
+    _finish(ctx, task, "" if task.moves else why_empty)
 
 
 def end_at_deadline(ctx: Context, task: Task) -> bool:
     """End a run that has finished its first plan. The others exist only because the fleet has changed."""
-    if task.details.get("plans", 1) == 1:
+    if RebalanceDetails.of(task.details).plans == 1:
         return False
     _finish(ctx, task, "the deadline passed after the first plan was finished")
     return True
@@ -150,21 +152,22 @@ def _start_moves(ctx: Context, task: Task) -> None:
 
 def _plan_again(ctx: Context, task: Task) -> bool:
     """Add the moves that the fleet needs now. False: there are none, or the run has reached a limit."""
-    plans = task.details.get("plans", 1)
+    details = RebalanceDetails.of(task.details)
+    params = RebalanceParams.of(task.params)
     moved = [move.instance_uuid for move in task.moves if move.operation_id]
     # compat(0.1.0): it stores no limit. Its plan is within the one that the operator gave.
-    max_moves = task.params.get("max_moves", len(task.moves))
-    if not task.moves or task.overdue or plans >= PLANS_MAX or len(moved) >= max_moves:
+    max_moves = len(task.moves) if params.max_moves is None else params.max_moves
+    if not task.moves or task.overdue or details.plans >= PLANS_MAX or len(moved) >= max_moves:
         return False
-    plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=task.details["min_gain"], moved=moved)
+    plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=details.min_gain, moved=moved)
     if not plan.moves:
         return False
-    moves = [
-        replace(move, position=len(task.moves) + move.position, details={**move.details, "plan": plans + 1})
-        for move in plan.moves
-    ]
-    params = {**task.params, "max_moves": max_moves}
-    steps.save(ctx, task, *moves, params=params, details={**task.details, "plans": plans + 1})
+    number = details.plans + 1
+    moves = []
+    for move in plan.moves:
+        numbered = replace(PlannedMoveDetails.of(move.details), plan=number)
+        moves.append(replace(move, position=len(task.moves) + move.position, details=numbered.stored()))
+    steps.save(ctx, task, *moves, params=replace(params, max_moves=max_moves), details=replace(details, plans=number))
     return True
 
 
@@ -172,7 +175,7 @@ def _finish(ctx: Context, task: Task, reason: str) -> None:
     ctx.views.refresh()
     under_way = [move.instance_uuid for move in task.having(MoveState.MOVING)]
     layout = planned_moves.Survey(ctx, ctx.views.peek().frame, only=under_way).layout
-    steps.save(ctx, task, details={**task.details, "reached": asdict(Loads(layout).balance())})
+    steps.save(ctx, task, details=replace(RebalanceDetails.of(task.details), reached=asdict(Loads(layout).balance())))
     failed = [move for move in task.having(MoveState.FAILED) if _is_fault(ctx, move)]
     if failed:
         steps.finish(ctx, task, TaskState.FAILED, f"instance {failed[0].name} did not move: {failed[0].why}")
@@ -212,6 +215,6 @@ class Timer:
         self._last = ctx.elapsed()
         if rebalancing.is_paused(ctx.database):
             return
-        task = preview(ctx, max_moves=TIMER_MOVES_MAX, by=planned_moves.TIMER)
+        task = preview(ctx, max_moves=TIMER_MOVES_MAX, by=TIMER)
         if task.moves:
             steps.start(ctx, task)

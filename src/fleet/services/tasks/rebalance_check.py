@@ -6,11 +6,13 @@ from typing import Final
 
 import numpy as np
 
-from fleet.ledger.records import rebalancing, tasks, watches
-from fleet.ledger.records.watches import PlacedInstance
+from fleet.ledger.records.instance_queries import watches
+from fleet.ledger.records.instance_queries.watches import PlacedInstance
+from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.request import PlacementRequest
-from fleet.model.task import Move, Task, TaskKind
+from fleet.model.task import TIMER, Move, Task, TaskKind
+from fleet.model.task_params import PlannedMoveDetails, RebalanceDetails
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves import recheck
@@ -19,7 +21,7 @@ from fleet.placement.moves.relief import Obstacle
 from fleet.services.base.context import Context
 from fleet.services.scheduling import survival_proof
 from fleet.services.tasks import relief
-from fleet.services.tasks.planned_moves import TIMER, Survey, readings
+from fleet.services.tasks.planned_moves import Survey, readings
 
 _NO_REQUEST: Final = PlacementRequest(cpus=1, memory_mb=1)  # a neighbour's record has its tags and rules
 
@@ -35,7 +37,7 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     """Return why the move should not start, or None."""
     if task.by == TIMER and _yields_to_maintenance(ctx, task):
         return Objection("a maintenance has begun")
-    owner_uuid = move.details.get("repairs")
+    owner_uuid = PlannedMoveDetails.of(move.details).repairs
     uuids = {move.instance_uuid, owner_uuid or move.instance_uuid, *(other.instance_uuid for other in under_way)}
     frame = ctx.views.peek().frame
     ends = [move.source, move.destination or ""]
@@ -63,14 +65,14 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     layout = Layout(frame, residents, survey.groups)
     if owner_uuid:
         why = recheck.why_no_repair(layout, instance, positions[owner_uuid])
-    elif task.details.get("relieve"):
+    elif task.is_relief:
         planner = relief.planner(ctx, Layout(frame, residents, survey.groups), measured)  # it changes its layout
         obstacle = planner.relieve(layout.origin[instance], np.array([instance]), np.array([to]))
         if obstacle is Obstacle.SETTLING:
             return Objection(obstacle.value, awaits_figures=True)
         why = None if obstacle is None else recheck.why_no_relief(obstacle)
     else:
-        why = recheck.why_needless(layout, instance, to, task.details["min_gain"])
+        why = recheck.why_needless(layout, instance, to, RebalanceDetails.of(task.details).min_gain)
         why = why or recheck.why_pressing(layout, instance, to, measured)
     if why:
         return Objection(why)
@@ -81,7 +83,7 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     for view, at in ((layout, instance), (without_migrating, 0)):
         if why := recheck.why_harmful(view, at, to, is_repair=bool(owner_uuid)):
             return Objection(why, may_pass=True)
-    is_for_balance = not owner_uuid and not task.details.get("relieve")  # a relief's planner has made the proof
+    is_for_balance = not owner_uuid and not task.is_relief  # a relief's planner has made the proof
     return _reserve_objection(ctx, layout.planned(instance, to, move.why)) if is_for_balance else None
 
 
@@ -93,7 +95,7 @@ def _reserve_objection(ctx: Context, move: PlannedMove) -> Objection | None:
 
 def _yields_to_maintenance(ctx: Context, task: Task) -> bool:
     """A relief yields only to the moves of a wave, which count on the room of their plan."""
-    if not task.details.get("relieve"):
+    if not task.is_relief:
         return rebalancing.is_paused(ctx.database)
     return any(drain.is_in_wave and not drain.only_waits for drain in tasks.all_running(ctx.database, TaskKind.DRAIN))
 

@@ -12,8 +12,10 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.nodes import loads
-from fleet.ledger.records import events, rebalancing, tasks
-from fleet.model.task import UNSTARTED, MoveState, Task, TaskKind
+from fleet.ledger.records import events
+from fleet.ledger.records.task_state import rebalancing, tasks
+from fleet.model.task import TIMER, UNSTARTED, MoveState, Task, TaskKind
+from fleet.model.task_params import ReliefDetails, Unrelieved
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.relief import (
@@ -56,21 +58,20 @@ def preview(
     )
     moves = survey.moves(plan.moves)
     unrelieved = [
-        {"node": node, "reason": obstacle.code, "detail": _in_words(survey, node, obstacle)}
+        Unrelieved(node=node, reason=obstacle.code, detail=_in_words(survey, node, obstacle))
         for node, obstacle in sorted(plan.obstacles.items())
     ]
     reason = ""
     if not moves:
         reason = "no move helps now" if unrelieved else "no node is under pressure"
-    # compat(0.2.0): its reconciler sees an ordinary rebalance. With this minimum gain, it skips every move.
-    details = {"relieve": True, "unrelieved": unrelieved, "left_out": dict(survey.left_out), "min_gain": 100}
+    details = ReliefDetails(unrelieved=unrelieved, left_out=dict(survey.left_out))
     pauses = max(Counter(move.source for move in moves).values(), default=1) - 1  # between the guests of one node
     return Task(
         kind=TaskKind.REBALANCE,
         moves=moves,
         expected_seconds=survey.expected_seconds(moves) + pauses * SETTLE_SECONDS,
-        details=details,
-        params={**fingerprint, "max_moves": 0, "reason": reason},  # no moves are left for a further plan
+        details=details.stored(),
+        params=replace(fingerprint, max_moves=0, reason=reason).stored(),  # no moves are left for a further plan
         reason=reason,
         by=by,
     )
@@ -99,7 +100,7 @@ def _claimed_nodes(task: Task) -> set[str]:
     unfinished = task.having(MoveState.MOVING, *UNSTARTED)
     if task.kind is TaskKind.MAKE_ROOM:
         return {node for move in unfinished for node in (move.source, move.destination) if node}
-    if task.details.get("relieve"):
+    if task.is_relief:
         return {task.node} if task.node else {move.source for move in unfinished}
     return set()
 
@@ -108,7 +109,7 @@ def _automatic_run(ctx: Context, waiting: Sequence[Task]) -> Task:
     claimed = {node for task in waiting for node in _claimed_nodes(task)}
     is_beside_rebalance = any(task.kind is TaskKind.REBALANCE and not task.node for task in waiting)
     max_moves = 1 if is_beside_rebalance else AUTOMATIC_MOVES_MAX
-    run = preview(ctx, max_moves=max_moves, rounds=1, by=planned_moves.TIMER, without=claimed)
+    run = preview(ctx, max_moves=max_moves, rounds=1, by=TIMER, without=claimed)
     if is_beside_rebalance and run.moves:
         return replace(run, node=run.moves[0].source)
     return run
@@ -138,9 +139,9 @@ class Timer:
             steps.start(ctx, task)
         else:
             self._due_at = max(self._due_at, began + (ctx.elapsed() - began) / PLANNING_SHARE_MAX)
-        for entry in task.details["unrelieved"]:
-            if entry["reason"] not in PASSING:
-                self._record_once(**entry)
+        for entry in ReliefDetails.of(task.details).unrelieved:
+            if entry.reason not in PASSING:
+                self._record_once(entry.node, entry.reason, entry.detail)
 
     def _record_once(self, node: str, reason: str, detail: str) -> None:
         """Record each cause once in a period of pressure, also across restarts."""

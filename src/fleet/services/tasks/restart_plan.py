@@ -2,17 +2,18 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from fleet.ledger.nodes import neighbours, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import tasks
+from fleet.ledger.records.task_state import tasks
 from fleet.model import disk_actions
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.data_disks import as_requested
 from fleet.model.disks import Disk
 from fleet.model.resources import noun_of
 from fleet.model.task import UNSTARTED, Move, Task, TaskKind
+from fleet.model.task_params import EvacuationTaskParams, VerdictDetails
 from fleet.placement.explain.explanation import not_enough
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import Guest, Needs, Place
@@ -22,7 +23,6 @@ from fleet.services.base.guest_cache import GuestReader
 from fleet.services.tasks import steps
 from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION
 
-PARAMETER: Final = "restarts"
 EVACUATION_FIRST: Final = "an evacuation gets the room first"
 
 
@@ -57,16 +57,17 @@ def plan(
                     guests_by_node.add_neighbour(namespace, Place(neighbour.uuid, name), neighbour.tags)
     without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
     lost = [node.name] if guests else []
-    return Loss(Destinations(frame, guests_by_node), lost, without, task.params.get(PARAMETER, ()))
+    restarts = EvacuationTaskParams.of(task.params).restarts or ()
+    return Loss(Destinations(frame, guests_by_node), lost, without, restarts)
 
 
-def plan_verdicts(ctx: Context, task: Task, node: NodeView, verdicts: Mapping[str, Mapping[str, Any]]) -> Loss:
+def plan_verdicts(ctx: Context, task: Task, node: NodeView, verdicts: Mapping[str, VerdictDetails]) -> Loss:
     """Plan the moves that need a destination. `verdicts` are their details, by uuid."""
-    restarting = {uuid for uuid, known in verdicts.items() if known.get("action") not in {None, LOST, NO_ACTION}}
+    restarting = {uuid for uuid, known in verdicts.items() if known.action not in {None, LOST, NO_ACTION}}
     restored = {
-        uuid: disk_actions.data_disks_of(disk_actions.from_json(known["disks"]))
+        uuid: disk_actions.data_disks_of(known.actions)
         for uuid, known in verdicts.items()
-        if "snapshot" in known and "disks" in known
+        if known.snapshot and known.disks
     }
     return plan(ctx, task, node, restarting, restored=restored)
 
@@ -78,7 +79,8 @@ def needed_nodes(ctx: Context) -> set[str]:
     """
     needed = set()
     for task in tasks.all_running(ctx.database, TaskKind.EVACUATE):
-        verdicts = {move.instance_uuid: move.details for move in (*task.having(*UNSTARTED), *steps.retries(task))}
+        moves = (*task.having(*UNSTARTED), *steps.retries(task))
+        verdicts = {move.instance_uuid: VerdictDetails.of(move.details) for move in moves}
         node = node_registry.get(ctx.database, task.node)
         if node and verdicts:
             needed |= {destination for _, destination in plan_verdicts(ctx, task, node, verdicts).remaining}

@@ -6,18 +6,23 @@ A kind of task has one step function. It gets the stored task, does what is poss
 
 import threading
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from itertools import cycle
 from typing import Final
 
-from fleet.ledger.records import leases, tasks
-from fleet.ledger.records.leases import LeaderLease, LeaseLost
-from fleet.ledger.records.tasks import TaskActivity
+from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
+from fleet.ledger.records.task_state import tasks
+from fleet.ledger.records.task_state.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, MoveState, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
 from fleet.services.tasks import (
+    broken_hosts,
     drain,
     evacuate,
+    leave_network,
+    leave_storage,
     maintenance,
     maintenance_wave,
     make_room,
@@ -70,6 +75,7 @@ def _run(
     wave_advanced_at = float("-inf")
     pause = 0.0
     timers = cycle((put_back.Timer(ctx).run_if_due, relief.Timer(ctx).run_if_due, rebalance.Timer(ctx).run_if_due))
+    watch = broken_hosts.Watch(ctx)
     while not stop.wait(pause):
         pause = OUTAGE_SECONDS
         lease = current_lease()
@@ -88,6 +94,9 @@ def _run(
             if lease and TaskKind.MAINTENANCE in kinds and ctx.elapsed() - wave_advanced_at >= STEP_SECONDS:
                 maintenance_wave.advance(ctx)
                 wave_advanced_at = ctx.elapsed()
+            if lease and TaskKind.EVACUATE in kinds:
+                with suppress(LeaseLost):
+                    watch.run_if_due(lease)
             if lease and TaskKind.REBALANCE in kinds:
                 run_if_due = next(timers)  # in turns, so that steps run between two plans
                 run_if_due()
@@ -101,7 +110,7 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
         task = steps.get(ctx, task_id)
         if task.lease_number != lease.number:
             try:
-                leases.fenced(ctx.database, lease, tasks.take_over, task_id, lease.number)
+                leases.under_lease(ctx.database, lease, tasks.take_over, task_id, lease.number)
             except LeaseLost:
                 return
             task = steps.get(ctx, task_id)  # the former leader could write until now
@@ -116,8 +125,7 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)
-                step = put_back.step if task.details.get("put_back") else STEPS[task.kind]
-                step(ctx, task)
+                _step_of(task)(ctx, task)
         if task.overdue:
             if task.kind is TaskKind.REBALANCE and rebalance.end_at_deadline(ctx, task):
                 return
@@ -125,6 +133,12 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             if waiting := [move for move in task.moves if move.disk_wait]:
                 reason += f"; {waiting[0].name} still {waiting[0].disk_wait}"
             steps.finish(ctx, task, TaskState.FAILED, reason)
+
+
+def _step_of(task: Task) -> Callable[[Context, Task], object]:
+    if task.is_of_broken_host:
+        return leave_storage.step if task.kind is TaskKind.EVACUATE else leave_network.step
+    return put_back.step if task.is_put_back else STEPS[task.kind]
 
 
 def _is_unfinished_recovery(task: Task) -> bool:

@@ -5,23 +5,26 @@ import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import abilities, drains, node_registry
 from fleet.ledger.plan import Plan, Written
-from fleet.ledger.records import instances, migration, operations, tasks
+from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Ending
-from fleet.ledger.records.tasks import TaskChange
+from fleet.ledger.records.queue import migration
+from fleet.ledger.records.task_state import tasks
+from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model import storage_pools
-from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.node import NodeAbilities
-from fleet.model.operation import RECEIVING_STEP, MigrationStep, OperationView, disk_wait
+from fleet.model.operation import RECEIVING_STEP, MigrationStep, OperationView
+from fleet.model.operation_params import DeadlineParams
+from fleet.model.stored_form import StoredForm
 from fleet.model.supply import totals_of
 from fleet.model.task import (
     DEADLINE_SECONDS,
@@ -34,21 +37,24 @@ from fleet.model.task import (
     TaskKind,
     TaskState,
 )
+from fleet.model.task_params import DrainDetails
 from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.moves.receivers import reachable_pools
 from fleet.placement.stage import all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.base.notices import notify
-from fleet.services.operations.cancel import cancel as cancel_operation
-from fleet.services.operations.held_operation import CANCELLED
-from fleet.services.operations.migrate import Migrating, TaskMove, begin_migration
-from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import abort_move, leftovers_of
+from fleet.services.operations.engine.cancel import cancel as cancel_operation
+from fleet.services.operations.engine.held_operation import CANCELLED
+from fleet.services.operations.engine.submit import submit
+from fleet.services.operations.engine.undo import abort_move, leftovers_of
+from fleet.services.operations.moves.migration_requests import Migrating, TaskMove, begin_migration
 from fleet.services.scheduling.place import Refusal
 
 ATTEMPTS_MAX: Final = 3  # moves of one instance; waiting for room is not counted
 RETRY_SECONDS: Final = 3
+FIRST_BACK_OFF_SECONDS: Final = 60  # after ATTEMPTS_MAX, in a recovery
+BACK_OFF_SECONDS_MAX: Final = 1800
 TRIES_PER_STEP: Final = 20  # other tasks run between two steps
 NAMES_LISTED_MAX: Final = 10
 INSTANCES_PER_READ: Final = 100
@@ -62,7 +68,8 @@ def start(ctx: Context, preview: Task, deadline_seconds: int | None = None) -> T
     """Store a task for the reconciler to run. Raises Conflict if one of its kind is running for its node."""
     new = replace(preview, id=ctx.new_uuid())
     if deadline_seconds is not None:
-        new = replace(new, params={**new.params, BINDING_DEADLINE: True})
+        params = replace(DeadlineParams.of(new.params), binding_deadline=True)
+        new = replace(new, params=params.stored())
     write = drains.begin if new.kind is TaskKind.DRAIN else tasks.insert
     task = ctx.database.unit(lambda conn: write(conn, new, deadline_seconds or DEADLINE_SECONDS))
     ctx.fault("api_after_task_commit")
@@ -80,15 +87,15 @@ def save(
     ctx: Context,
     task: Task,
     *moves: Move,
-    params: Mapping[str, Any] | None = None,
-    details: Mapping[str, Any] | None = None,
+    params: StoredForm | None = None,
+    details: StoredForm | None = None,
 ) -> bool:
     """Store new or changed moves. False: the task has ended, or another reconciler leads."""
     change = TaskChange(task=task, moves=moves, params=params, details=details)
     return apply(ctx.database, [Plan(task=change)]) == [Written()]
 
 
-def new_moves(task: Task, residents: Iterable[drains.NodeResident]) -> list[Move]:
+def new_moves(task: Task, residents: Iterable[drains.NodeResident | InstanceView]) -> list[Move]:
     """Return a move for each instance that has none yet."""
     known = {move.instance_uuid for move in task.moves}
     new = [resident for resident in residents if resident.uuid not in known]
@@ -120,14 +127,25 @@ def retries(task: Task) -> list[Move]:
     """Give failed moves another attempt. A fence cancels moves too, but only an operator's cancel is final."""
     again = []
     for move in task.having(MoveState.FAILED, MoveState.CANCELLED):
-        if not move.operation_id or (move.state is MoveState.CANCELLED and move.was_cancel_requested):
+        if move.state is MoveState.CANCELLED and move.was_cancel_requested:
             continue
-        if disk_wait(move.why):  # it was withdrawn while it waited, so that another destination gets a chance
+        if not move.operation_id:  # it could not even be planned
+            if task.is_recovery and task.state is TaskState.RUNNING:
+                again.append(_backing_off(task, move, move.why))
+        elif move.waits_for:  # it was withdrawn while it waited, so that another destination gets a chance
             why = f"it was taken back from {move.destination}, where it {move.why}"
             again.append(waiting(task, replace(move, attempts=move.attempts - 1), why))
         elif move.attempts < ATTEMPTS_MAX:
             again.append(waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}"))
+        elif task.is_recovery:
+            again.append(_backing_off(task, move, f"attempt {move.attempts} failed: {move.why}"))
     return again
+
+
+def _backing_off(task: Task, move: Move, why: str) -> Move:
+    doublings = max(0, move.attempts - ATTEMPTS_MAX)
+    seconds = min(FIRST_BACK_OFF_SECONDS * 2**doublings, BACK_OFF_SECONDS_MAX)
+    return replace(waiting(task, move, why), retry_at=task.read_at + seconds * 1_000_000)
 
 
 def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None:
@@ -138,7 +156,7 @@ def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None
 def as_seen_by(task: Task, instance: InstanceView) -> InstanceView:
     if task.kind is TaskKind.DRAIN:
         instance = instance.after_rescue()
-    return instance.without_pin() if task.details.get("ignore_pins") else instance
+    return instance.without_pin() if DrainDetails.of(task.details).ignore_pins else instance
 
 
 def migrate(
@@ -176,6 +194,7 @@ def withdraw_stalled(ctx: Context, task: Task) -> None:
             why,
             lease_number=operation.lease_number,
             at_step=operation.step,
+            waits_for=operation.waits_for,
             state=OperationState.CANCELLED if move.was_cancel_requested else OperationState.FAILED,
         )
         submit(ctx, abort_move(reservation, why, leftovers_of(operation), ending))

@@ -4,7 +4,7 @@
 |-------------------------|--------------------------------------------------------------------------|
 | a destination appears   | restarts there, like any move that has waited                            |
 | the default deadline    | waits on: the deadline is renewed, because nothing else would restart it |
-| its node returns        | starts there (`fencing.restore_returned`), and the evacuation ends       |
+| its node returns        | starts there (`returned_instances.resume_returned`), and the evacuation ends       |
 """
 
 from collections.abc import Sequence
@@ -13,17 +13,15 @@ from typing import Final
 
 from fleet.ledger.nodes import neighbours, node_registry, recovery_obstacles
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import tasks
-from fleet.model.copy_deadline import BINDING_DEADLINE
+from fleet.ledger.records.task_state import tasks
 from fleet.model.task import UNSTARTED, Move, MoveState, Task
+from fleet.model.task_params import EvacuationTaskParams
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.replicas import would_wait
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.tasks import steps
 
-# Their uuids. One stays listed when a sibling stops later, because its service then needs it all the more.
-PARAMETER: Final = "waiting_replicas"
 STARTS_AT_HOME: Final = "its node has returned, and keeps it"
 
 
@@ -50,19 +48,20 @@ def among(ctx: Context, node: NodeView, moves: Sequence[Move]) -> list[str]:
 
 
 def includes(task: Task, move: Move) -> bool:
-    return move.instance_uuid in task.params.get(PARAMETER, ())
+    return move.instance_uuid in EvacuationTaskParams.of(task.params).waiting_replicas
 
 
 def renew_deadline(ctx: Context, task: Task) -> Task:
     """Return the overdue evacuation, with a new deadline if a replica has not restarted yet."""
     node = node_registry.get(ctx.database, task.node)
-    if node is None or BINDING_DEADLINE in task.params:
+    params = EvacuationTaskParams.of(task.params)
+    if node is None or params.binding_deadline:
         return task
-    replicas = {*task.params.get(PARAMETER, ()), *among(ctx, node, task.moves)}
+    replicas = {*params.waiting_replicas, *among(ctx, node, task.moves)}
     unfinished = [*task.having(MoveState.MOVING, *UNSTARTED), *steps.retries(task)]
     if not any(move.instance_uuid in replicas for move in unfinished):
         return task
-    with_replicas = replace(task, params={**task.params, PARAMETER: sorted(replicas)})
+    with_replicas = replace(task, params=replace(params, waiting_replicas=sorted(replicas)).stored())
     return tasks.renew_deadline(ctx.database, with_replicas)
 
 

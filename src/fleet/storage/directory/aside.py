@@ -1,6 +1,5 @@
 """The folder POOL/UUID.SUFFIX, which keeps disks that no guest uses any more."""
 
-import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 from fleet.model.disks import ROOT
 from fleet.model.leftovers import ENTRY_NAME
 from fleet.storage.directory.disk_files import OVERLAY, files_of
+from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.files import files_in, is_present, make_folder, rename_durably, sync_folder
 from fleet.storage.formats.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
 from fleet.storage.home import VARIABLES
@@ -59,8 +59,7 @@ class AsideFolder(Aside):
             rename_durably(self.path, AsideFolder(self.guest_folder, suffix).path)
 
     def delete(self) -> None:
-        with suppress(FileNotFoundError):
-            shutil.rmtree(self.path)
+        remove_or_set_aside(self.path, self.guest_folder)
 
     def location(self, name: str | None = None) -> str | None:
         if name is None:

@@ -20,7 +20,7 @@ from fleet.storage.directory.folders import PoolFolders, PoolMarker
 from fleet.storage.directory.marking import mark_pool
 from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.file_locks import possible_use
-from fleet.storage.footprints import files_below, guests_occupied_mb, require_unchanged
+from fleet.storage.footprints import files_below, guests_occupied_mb, has_undeletable, require_unchanged
 from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.pool import NO_ANSWER, GuestVolumes, OpenInQemu, Pool, PoolSpace, QemuUser
 from fleet.storage.write_probe import write_and_read_back
@@ -70,6 +70,9 @@ class DirectoryPool(Pool):
 
     def guests_mb(self) -> int:
         return guests_occupied_mb(str(self.folder))
+
+    def has_undeletable(self) -> bool:
+        return has_undeletable(str(self.folder))
 
     def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:
         return mark_pool(self._folders, self.name, any_file_system=any_file_system, again=again)

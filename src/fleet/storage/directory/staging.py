@@ -1,13 +1,16 @@
 """The folder POOL/UUID/restore-…, which holds the new files of a restore under their final names."""
 
 import os
-import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.files import files_in, is_present, rename_durably, sync_folder
 from fleet.storage.pool import Staging
+from fleet.telemetry import get_logger
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +55,10 @@ class StagingFolder(Staging):
             return None
 
     def delete_current(self, part: str) -> None:
-        (self._guest_folder / part).unlink(missing_ok=True)
+        try:
+            (self._guest_folder / part).unlink(missing_ok=True)
+        except PermissionError as error:  # it cannot be renamed either, so it stays until the guest's folder goes
+            _log.warning("disk.undeletable", instance_id=self._guest_folder.name, path=part, reason=str(error))
         sync_folder(self._guest_folder)
 
     def leave_receipt(self, outcome: str) -> None:
@@ -63,8 +69,7 @@ class StagingFolder(Staging):
         return self._receipt(outcome) in files_in(self._guest_folder)
 
     def remove(self) -> None:
-        with suppress(FileNotFoundError):
-            shutil.rmtree(self.path)
+        remove_or_set_aside(self.path, self._guest_folder)
         with suppress(OSError):  # it is empty only if the guest has no disk in this pool
             self._guest_folder.rmdir()
 

@@ -1,8 +1,6 @@
 """What a guest has in the folder POOL/UUID."""
 
-import shutil
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -25,6 +23,7 @@ from fleet.storage.directory.disk_files import (
     path_for,
     write_blank,
 )
+from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.directory.staging import StagingFolder
 from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
 from fleet.storage.file_locks import require_unlocked
@@ -125,8 +124,7 @@ class DirectoryVolumes(GuestVolumes):
             sync_folder(self.folder)
 
     def delete_all(self) -> None:
-        with suppress(FileNotFoundError):
-            shutil.rmtree(self.folder)
+        remove_or_set_aside(self.folder, self.folder)
 
     def save_variables(self, content: bytes) -> None:
         """The file itself is in the pool."""

@@ -77,11 +77,18 @@ class Facts:
     disk_bytes: int = 0  # 0 for a kernel
     uefi_only: bool = False
     proves_length: bool = field(default=False, compare=False)  # its own tables show that it is not cut off
-    has_boot_sector: bool = field(default=False, compare=False)
+    lacks_boot_sector: bool = field(default=False, compare=False)  # False also if that sector was not read
 
     @property
     def min_disk_gb(self) -> int:
         return -(-self.disk_bytes // GIB)
+
+
+def boot_warnings(facts: Facts, name: str) -> list[str]:
+    """For a disk that a guest is to boot from."""
+    if not facts.lacks_boot_sector:
+        return []
+    return [f"{name} has no boot sector, so a guest may not boot from it; is it a data disk?"]
 
 
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
@@ -174,13 +181,7 @@ def _raw(head: bytes, name: str, size: int) -> Facts:
         raise BadImage(f"{name} has no boot sector; an image is a whole disk that boots, not a file system or data")
     require_size(name, size, gpt_end(head))
     proves_length = 0 < (gpt_end(head) or partitions_end(head)) <= size
-    return Facts(
-        ImageFormat.RAW,
-        disk_bytes=size,
-        uefi_only=boots_only_by_uefi(head),
-        proves_length=proves_length,
-        has_boot_sector=True,
-    )
+    return Facts(ImageFormat.RAW, disk_bytes=size, uefi_only=boots_only_by_uefi(head), proves_length=proves_length)
 
 
 def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool) -> Facts:
@@ -214,7 +215,7 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
         disk_bytes=header.disk_bytes,
         uefi_only=boots_only_by_uefi(sector),
         proves_length=True,
-        has_boot_sector=has_boot_signature(sector),
+        lacks_boot_sector=not has_boot_signature(sector),
     )
 
 

@@ -10,7 +10,6 @@ Ceph orders a clone and an eviction. Either the clone comes first, and Ceph refu
 fails, and its create imports the image again.
 """
 
-import errno
 import math
 import threading
 import time
@@ -28,6 +27,7 @@ from fleet.storage.formats import qemu_img
 from fleet.storage.formats.qcow2 import stored_bytes, virtual_bytes
 from fleet.storage.pool import UNUSED_IMAGE_SECONDS, ImageMissing, PoolSpace, require_fits_image
 from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.obstacles import REMOVAL_REFUSALS, obstacle_to_removal
 
 NEW_BASE_SECONDS: Final = 600  # even without room, a base stays this long for the create that imported it
 LOW_FREE_SHARE: Final = 0.2
@@ -97,13 +97,15 @@ class BaseImages:
             try:
                 if self.images.clones(name) or time.time() - self.images.used_at_us(name) / 1e6 < min_age_seconds:
                     continue
+                if obstacle_to_removal(self.images, name):  # a failed removal would leave it without its snapshot
+                    continue
                 own_bytes = self.images.own_bytes(name)
                 self._remove(name)
                 freed_bytes += own_bytes
             except FileNotFoundError:
                 self.images.remove_if_broken(name)
             except OSError as error:
-                if error.errno not in {errno.EBUSY, errno.ENOTEMPTY}:  # an import or a clone is using it
+                if error.errno not in REMOVAL_REFUSALS:  # an import or a clone is using it
                     raise
         return freed_bytes
 
@@ -120,7 +122,8 @@ class BaseImages:
         except FileNotFoundError:
             self.images.remove_if_broken(name)
             return False
-        if info.parent is None or info.id not in self.images.clones(info.parent):
+        base = None if info.parent is None else info.parent.name
+        if base is None or info.id not in self.images.clones(base):
             self.images.remove(name)
             return False
         if info.size_bytes < size_bytes:

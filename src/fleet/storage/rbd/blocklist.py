@@ -19,6 +19,9 @@ RANGE_SLOT: Final = 0
 PLAIN_SLOT: Final = 1
 EXPIRY_FIRST: Final = datetime(2060, 1, 1, 12, tzinfo=UTC)  # noon, which allows for the monitor's clock
 EXPIRY_DAYS: Final = 10_000
+CAPABILITIES: Final = """mon 'allow r, allow command "osd blocklist"'"""
+TEST_ADDRESS: Final = "233.252.0.1"  # a multicast address for examples, which no client can have
+TEST_SECONDS: Final = 1
 _WHOLE_ADDRESS: Final = re.compile(r"(?:any:|cidr:)?\[?([0-9a-f.:]+?)]?:0/(\d+)")
 
 
@@ -56,11 +59,24 @@ class CephBlocklist:
     def remove(self, entry: Entry) -> None:
         self._change("rm", entry)
 
+    def require_changeable(self) -> None:
+        """A user cannot read its own capabilities. The entries expire at once, so a killed test leaves none."""
+        for slot in (RANGE_SLOT, PLAIN_SLOT):
+            entry = Entry(address=TEST_ADDRESS, slot=slot, is_own=False)
+            self._change("add", entry, str(TEST_SECONDS))
+            self._change("rm", entry)
+
     def _change(self, verb: str, entry: Entry, *arguments: str) -> None:
         host = f"[{entry.address}]" if ":" in entry.address else entry.address
         name = f"{host}:0/{_suffix(entry.address, entry.slot)}"
         command = ("range", verb) if entry.slot == RANGE_SLOT else (verb,)
-        self.ceph.run("ceph", "osd", "blocklist", *command, name, *arguments)
+        try:
+            self.ceph.run("ceph", "osd", "blocklist", *command, name, *arguments)
+        except PermissionError as error:
+            if error.errno != errno.EPERM:
+                raise
+            problem = f"client.{self.ceph.user} may not change the blocklist; give it {CAPABILITIES}"
+            raise OSError(errno.EPERM, problem, error.filename) from error
 
 
 def _suffix(address: str, slot: int) -> int:

@@ -1,7 +1,7 @@
 """The part of `fleet node check` about an RBD pool."""
 
 import errno
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from fleet.model.findings import Finding, Verdict
@@ -9,16 +9,19 @@ from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.pool import OpenInQemu
 from fleet.storage.rbd.commands import summary_of
 from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.space import DATA_POOL_SETTING
 
 _MANUAL: Final = "see docs/operator/ceph.md"
 _ABSENT_CLIENT: Final = "127.0.0.1:1/1"  # with a port and a nonce, an entry names one client and not its host
 
 
-def remedy_for(error: OSError, images: RbdImages) -> str:
+def remedy_for(error: OSError, images: RbdImages, ceph_pools: Sequence[str]) -> str:
+    """`ceph_pools` are the pool and its separate data pool, if it has one."""
     user = f"client.{images.ceph.user}"
     remedies: dict[int | None, str] = {
         errno.EACCES: f"compare the file with `ceph auth get-key {user}`; the user also needs mon 'profile rbd'",
-        errno.EPERM: _grant(images),
+        errno.EPERM: _grant(images, ceph_pools),
+        errno.ENODEV: f"create that pool, or correct {DATA_POOL_SETTING}",
         errno.ENXIO: f"correct NODE_STORAGE_POOLS, or create the pool and run `rbd pool init {images.ceph_pool}`",
         errno.ETIMEDOUT: f"check `ceph status`, mon_host in {images.ceph.config_file}, and the firewall",
         errno.ESHUTDOWN: "`fleet node show` says whether fleet has blocked this node, and what it waits for",
@@ -26,7 +29,7 @@ def remedy_for(error: OSError, images: RbdImages) -> str:
     return remedies.get(error.errno, _MANUAL)
 
 
-def check_profile(pool: str, images: RbdImages) -> Iterator[Finding]:
+def check_profile(pool: str, images: RbdImages, ceph_pools: Sequence[str]) -> Iterator[Finding]:
     """A user cannot read its own capabilities. But `profile rbd` denies this question, and `allow r` does not."""
     try:
         images.ceph.run("ceph", "fs", "ls")
@@ -35,9 +38,9 @@ def check_profile(pool: str, images: RbdImages) -> Iterator[Finding]:
     problem = f"pool {pool}: client.{images.ceph.user} has other capabilities than mon 'profile rbd'"
     if _is_denied_lock_break(images):
         harm = "it may not break a stale lock, so a guest could not write after a crash"
-        yield Finding("pool", Verdict.FAILED, f"{problem}; {harm}", _grant(images))
+        yield Finding("pool", Verdict.FAILED, f"{problem}; {harm}", _grant(images, ceph_pools))
     else:
-        yield Finding("pool", Verdict.WARNING, problem, _grant(images))
+        yield Finding("pool", Verdict.WARNING, problem, _grant(images, ceph_pools))
 
 
 def check_qemu(pool: str, images: RbdImages, open_in_qemu: OpenInQemu) -> Finding:
@@ -70,5 +73,6 @@ def _is_denied_lock_break(images: RbdImages) -> bool:
     return False
 
 
-def _grant(images: RbdImages) -> str:
-    return f"give client.{images.ceph.user} mon 'profile rbd' and osd 'profile rbd pool={images.ceph_pool}'"
+def _grant(images: RbdImages, ceph_pools: Sequence[str]) -> str:
+    profiles = ", ".join(f"profile rbd pool={ceph_pool}" for ceph_pool in ceph_pools)
+    return f"give client.{images.ceph.user} mon 'profile rbd' and osd '{profiles}'"

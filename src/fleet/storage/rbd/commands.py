@@ -34,7 +34,10 @@ _PROGRESS: Final = re.compile(r"\r[\w ]+: (\d+)% complete\.\.\.(?:failed\.)?")
 _ERROR_NUMBER: Final = re.compile(r"\((\d+)\) [A-Z]|\[errno (\d+)\]")
 _NOT_CONNECTED: Final = re.compile(r"couldn't connect|error connecting to the cluster|failed to fetch mon config")
 _SILENT_MONITORS: Final = "failed to fetch mon config (--no-mon-config to skip)"  # `rados` logs all other causes
+_REFUSED_KEY: Final = "handle_auth_bad_method"
 _NO_POOL: Final = re.compile(r"error opening (?:default )?pool '?([^\s':]+)'?: \(2\)")
+
+_STRING_OR_NO_NUMBER: Final = re.compile(rb'("(?:[^"\\]|\\.)*+")|-?\b(?:inf|nan)\b')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,9 +109,22 @@ class Ceph:
     def json(self, program: str, *arguments: str, seconds: float = CALL_SECONDS) -> Any:
         output = self.run(program, *arguments, "--format", "json", seconds=seconds)
         try:
-            return json.loads(output)
+            return _parse_json(output)
         except ValueError as error:
             raise OSError(errno.EPROTO, "the answer is no JSON", " ".join([program, *arguments])) from error
+
+    def is_refused_by_osds(self, ceph_pool: str) -> bool:
+        """Tell a refusal from an OSD that hangs, after a timeout. This raises nothing.
+
+        An OSD of Ceph 18 turns away a user who has no capability for OSDs. The client tries again until its time is up,
+        and only its debug log shows why.
+        """
+        debug_log = ("--debug_monc", "10", "--log_to_stderr=true", "--log_to_file=false")
+        try:
+            self.run("rbd", *debug_log, "ls", ceph_pool)
+        except OSError as error:
+            return error.errno == errno.EPERM
+        return False
 
     def _cause(self, program: str, status: int, stderr: str) -> tuple[int, str]:
         number = _error_number(program, status, stderr)
@@ -116,12 +132,12 @@ class Ceph:
         if _NOT_CONNECTED.search(stderr):
             if number == errno.ETIMEDOUT or "timed out" in stderr or stderr.strip() == _SILENT_MONITORS:
                 return errno.ETIMEDOUT, f"the monitors of {self.config_file} do not answer"
-            if number in {errno.EACCES, errno.EPERM} or "handle_auth_bad_method" in stderr:
+            if number in {errno.EACCES, errno.EPERM} or _REFUSED_KEY in stderr:
                 return errno.EACCES, f"Ceph refuses the key in {self.key_file} for client.{self.user}"
             return errno.ENOTCONN, f"{self.config_file} or the key in {self.key_file} is not valid ({detail})"
         if missing := _NO_POOL.search(stderr):
             return errno.ENXIO, f"Ceph has no pool {missing[1]}"
-        if number in {errno.EACCES, errno.EPERM}:
+        if number in {errno.EACCES, errno.EPERM} or (number == errno.ETIMEDOUT and _REFUSED_KEY in stderr):
             return errno.EPERM, f"client.{self.user} lacks the capabilities for this; see `ceph auth caps`"
         causes = {
             errno.ETIMEDOUT: "Ceph does not answer, or the pool is full",
@@ -146,6 +162,14 @@ def side_by_side(action: Callable[[T], R], subjects: Iterable[T]) -> list[R]:
         wait(calls)
         results += [call.result() for call in calls]
     return results
+
+
+def _parse_json(output: bytes) -> Any:
+    """Ceph can print a figure as a bare `inf` or `nan`, which JSON does not allow. Such a figure becomes None."""
+    try:
+        return json.loads(output)
+    except ValueError:
+        return json.loads(_STRING_OR_NO_NUMBER.sub(lambda found: found[1] or b"null", output))
 
 
 def _run_watched(

@@ -24,6 +24,7 @@ from fleet.storage.footprints import CHANGED
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.names import INCOMING, MARK, NVRAM, RECEIPT, GuestImage
+from fleet.storage.rbd.obstacles import obstacle_to_removal
 
 PAGE_ENTRIES: Final = 5000
 
@@ -59,7 +60,13 @@ def measure(images: RbdImages, entry: str) -> PoolEntry | None:
         moved_at_us = images.locked_at_us(str(members[0]))
         footprint = replace(footprint, changed_at_us=max(footprint.changed_at_us, moved_at_us))
     pattern = members[0] if len(members) == 1 else members[0]._replace(part="*")
-    return PoolEntry(entry, _disks(members), footprint, location=images.location(str(pattern)))
+    return PoolEntry(
+        name=entry,
+        disks=_disks(members),
+        footprint=footprint,
+        location=images.location(str(pattern)),
+        obstacle=_first_obstacle(images, [image for image in members if image.disk or len(members) == 1]),
+    )
 
 
 def require_unchanged(images: RbdImages, entry: str, stamp: str) -> list[GuestImage]:
@@ -80,6 +87,8 @@ def possible_use(images: RbdImages, names: Sequence[str]) -> str | None:
 def withdraw(images: RbdImages, entry: str, stamp: str, leftover_id: str, *, is_full: bool) -> str:
     purging = f"{AsideReason.PURGING}-{leftover_id}"
     purging_entry = f"{entry[:UUID_CHARACTERS]}.{purging}"
+    if obstacle := _first_obstacle(images, members_of(images, entry)):  # first, so that the entry stays whole
+        raise refused(obstacle)
     if entry == purging_entry:
         return entry
     listed = require_unchanged(images, entry, stamp)
@@ -103,6 +112,11 @@ def _by_entry(images: RbdImages) -> dict[str, list[GuestImage]]:
         if not image.suffix and (image.disk or image.part.startswith(INCOMING)):
             by_entry[f"{image.uuid}/{image.part}"].append(image)
     return by_entry
+
+
+def _first_obstacle(images: RbdImages, members: Iterable[GuestImage]) -> str | None:
+    obstacles = side_by_side(partial(obstacle_to_removal, images), map(str, members))
+    return next(filter(None, obstacles), None)
 
 
 def _disks(members: Iterable[GuestImage]) -> tuple[str, ...]:

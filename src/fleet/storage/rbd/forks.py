@@ -62,8 +62,16 @@ class RbdClone(Clone):
 
 
 def remove_with_dependents(images: RbdImages, names: Iterable[str]) -> None:
-    """Remove images of guests, with the snapshots and clones of unfinished forks. ENOTEMPTY: an operator has others."""
+    """Remove images of guests, with the snapshots and clones of unfinished forks. See `obstacles.py` for the others."""
     side_by_side(partial(_remove, images), names)
+
+
+def is_fork_snapshot(images: RbdImages, snapshot: str) -> bool:
+    return snapshot.startswith(_snapshot(images, ""))
+
+
+def fork_copies_of(images: RbdImages, original: str) -> list[str]:
+    return [clone for clone in images.own_clones(original) if _part_of(clone).startswith(COPY)]
 
 
 def _remove(images: RbdImages, name: str) -> None:
@@ -81,9 +89,9 @@ def _remove(images: RbdImages, name: str) -> None:
 
 def _discard_forks_of(images: RbdImages, original: str) -> None:
     for snapshot in images.snapshots(original):  # first, so that no further clone appears
-        if snapshot.startswith(_snapshot(images, "")):
+        if is_fork_snapshot(images, snapshot):
             images.unseal(original, snapshot)
-    images.remove_all(clone for clone in images.own_clones(original) if _part_of(clone).startswith(COPY))
+    images.remove_all(fork_copies_of(images, original))
 
 
 def _snapshot(images: RbdImages, tag: str) -> str:

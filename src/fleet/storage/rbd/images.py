@@ -16,11 +16,11 @@ import calendar
 import errno
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.model.driver_errors import HypervisorError, refused, unfit_request
@@ -28,6 +28,7 @@ from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.formats import qemu_img
 from fleet.storage.listings import Listing
 from fleet.storage.rbd.commands import CALL_SECONDS, Ceph, side_by_side, summary_of
+from fleet.storage.rbd.mirroring import Client, MirrorRole, mirror_clients, role_of
 from fleet.storage.volume import Volume
 
 REMOVE_SECONDS: Final = 3600.0  # a large disk has a million objects; each request has its own timeout
@@ -35,14 +36,28 @@ FLATTEN_SECONDS: Final = 7 * 86_400.0  # the fork's own deadline ends a flatten 
 # The object map makes `du` and `rm` quick, and needs the lock. That lock excludes no second writer.
 _DISK_FEATURES: Final = ("--image-feature", "layering,exclusive-lock,object-map,fast-diff,deep-flatten")
 _NOTE_FEATURES: Final = ("--image-feature", "layering")
-_SNAPSHOT: Final = "base"
+BASE_SNAPSHOT: Final = "base"
 _MTIME: Final = re.compile(r"mtime (\d{4}-\d\d-\d\d.\d\d:\d\d:\d\d)\.(\d{6})")
+
+
+class Parent(NamedTuple):
+    name: str | None  # None: an admin has moved it to the trash, or out of this fleet's names
+    overlap_bytes: int  # the clone reads at most this much from it
 
 
 class ImageInfo(NamedTuple):
     id: str
     size_bytes: int
-    parent: str | None  # the base of a clone
+    parent: Parent | None  # the base of a clone
+    snapshot_count: int  # also those that Ceph hides, and keeps for a clone or a group
+    group: str | None
+    is_migrating: bool  # by `rbd migration`
+    mirror_role: MirrorRole = MirrorRole.NONE
+
+
+class Lock(NamedTuple):
+    id: str
+    holder: str
 
 
 class RbdImages:
@@ -81,8 +96,21 @@ class RbdImages:
 
     def info(self, name: str) -> ImageInfo:
         fields = self.ceph.json("rbd", "info", self.location(name))
-        parent = fields["parent"]["image"].removeprefix(self.prefix) if "parent" in fields else None
-        return ImageInfo(fields["id"], fields["size"], parent)
+        return ImageInfo(
+            id=fields["id"],
+            size_bytes=fields["size"],
+            parent=self._parent(fields["parent"]) if "parent" in fields else None,
+            snapshot_count=fields["snapshot_count"],
+            group=fields.get("group"),
+            is_migrating="migrating" in fields["features"],
+            mirror_role=role_of(fields),
+        )
+
+    def mirror_role(self, name: str) -> MirrorRole:
+        try:
+            return self.info(name).mirror_role
+        except FileNotFoundError:
+            return MirrorRole.NONE
 
     def opens(self, name: str) -> bool:
         try:
@@ -96,12 +124,26 @@ class RbdImages:
         return sum(row["used_size"] for row in self.ceph.json("rbd", "du", self.location(name))["images"])
 
     def watchers(self, name: str) -> list[str]:
-        """Return the addresses of the clients that have it open. Ceph drops a blocked client, and a silent client."""
+        """Return the addresses of the clients that have it open, except for a mirror that only reads it.
+
+        Ceph drops a blocked client, and a silent client.
+        """
         try:
             status = self.ceph.json("rbd", "status", self.location(name))
         except FileNotFoundError:
             return []
-        return [watcher["address"] for watcher in status["watchers"]]
+        clients = [Client(watcher["client"], watcher["address"]) for watcher in status["watchers"]]
+        is_mirrored = bool(clients) and self.mirror_role(name) is MirrorRole.PRIMARY
+        readers = mirror_clients(self.ceph, self.ceph_pool) if is_mirrored else set()
+        return [client.address for client in clients if client not in readers]
+
+    def locks(self, name: str) -> list[Lock]:
+        """Unlike a watcher, a lock outlasts its client."""
+        try:
+            rows = self.ceph.json("rbd", "lock", "ls", self.location(name))
+        except FileNotFoundError:
+            return []
+        return [Lock(row["id"], row["locker"]) for row in rows]
 
     def changed_at_us(self, name: str) -> int:
         """Return when it was created or written. A rename keeps this time, and a writer renews it once a minute."""
@@ -182,16 +224,16 @@ class RbdImages:
 
         qemu_img.fill(file, file_format, self.qemu_name(name), watch, failure)
 
-    def seal(self, parent: str, snapshot: str = _SNAPSHOT, seconds: float = CALL_SECONDS) -> None:
+    def seal(self, parent: str, snapshot: str = BASE_SNAPSHOT, seconds: float = CALL_SECONDS) -> None:
         """Take the snapshot that `clone` needs."""
         self.ceph.run("rbd", "snap", "create", f"{self.location(parent)}@{snapshot}", seconds=seconds)
 
-    def unseal(self, parent: str, snapshot: str = _SNAPSHOT) -> None:
+    def unseal(self, parent: str, snapshot: str = BASE_SNAPSHOT) -> None:
         """Allow no further clone. Ceph keeps the snapshot's data, and the parent, until the last clone has gone."""
         with suppress(FileNotFoundError):
             self.ceph.run("rbd", "snap", "rm", "--no-progress", f"{self.location(parent)}@{snapshot}")
 
-    def clone(self, parent: str, name: str, snapshot: str = _SNAPSHOT) -> None:
+    def clone(self, parent: str, name: str, snapshot: str = BASE_SNAPSHOT) -> None:
         self._add(name, "clone", "--rbd-default-clone-format", "2", f"{self.location(parent)}@{snapshot}")
 
     def flatten(self, name: str, watch: qemu_img.Watch) -> None:
@@ -214,7 +256,7 @@ class RbdImages:
             self.listing.invalidate()
 
     def remove(self, name: str) -> None:
-        """This works in a full pool. EBUSY: a client has the image open. ENOTEMPTY: it has snapshots or clones."""
+        """This works in a full pool. EBUSY: a client has the image open. `obstacles.py` has other refusals."""
         try:
             self.ceph.run("rbd", "rm", "--no-progress", self.location(name), seconds=REMOVE_SECONDS)
         except FileNotFoundError as error:
@@ -229,6 +271,11 @@ class RbdImages:
     def remove_if_broken(self, name: str) -> None:
         if name in self.names(anew=True) and not self.opens(name):
             self.remove(name)
+
+    def _parent(self, fields: Mapping[str, Any]) -> Parent:
+        location = "/".join(filter(None, (fields["pool"], fields["pool_namespace"], fields["image"])))
+        has_own_name = location.startswith(self.location("")) and not fields["trash"]
+        return Parent(self.name_at(location) if has_own_name else None, fields["overlap"])
 
     def _list(self) -> list[str]:
         names = set(self.ceph.json("rbd", "ls", self.ceph_pool))  # a killed removal can list a name twice

@@ -32,6 +32,7 @@ from fleet.storage.rbd.maps import read_pool_map
 from fleet.storage.rbd.notes import Note
 from fleet.storage.rbd.probe import Probe
 from fleet.storage.rbd.space import GuestsShare, read_stats, space_of
+from fleet.storage.rbd.trash import check_trash
 from fleet.storage.rbd.volumes import RbdVolumes
 from fleet.time_limit import TimeLimit
 
@@ -105,7 +106,8 @@ class RbdPool(Pool):
             if home != self._home.read():
                 self._home.write(home)
         self._state.write({"offline": sample.offline, "is_full": sample.is_full})
-        return sample
+        has_data_pool = len(self._probe.ceph_pools) > 1  # an offline pool keeps what the probe has last seen
+        return replace(sample, has_data_pool=has_data_pool, has_mirrored_disks=self._probe.has_mirrored_disks)
 
     def space(self) -> PoolSpace:
         return space_of(self._stats.read() or read_stats(self._images), self._declared_gb)
@@ -115,9 +117,12 @@ class RbdPool(Pool):
         self._stats.write(stats)
         return self._guests_share.of(stats["stored"]) // MIB
 
+    def has_undeletable(self) -> bool:
+        return self._probe.has_undeletable
+
     def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:
         """It needs no marker. `again` accepts another pool than that in which the node has seen disks."""
-        for finding in checks.check_profile(self.name, self._images):
+        for finding in checks.check_profile(self.name, self._images, self._probe.ceph_pools):
             if finding.verdict is Verdict.FAILED:
                 raise NotMarked(f"{finding.found}; {finding.remedy}")
         is_changed = again and self._home.read() is not None
@@ -126,7 +131,8 @@ class RbdPool(Pool):
                 self._home.path.unlink()
             self._probe.run()
         except OSError as error:
-            raise NotMarked(f"{self._unusable(error)}; {checks.remedy_for(error, self._images)}") from error
+            remedy = checks.remedy_for(error, self._images, self._probe.ceph_pools)
+            raise NotMarked(f"{self._unusable(error)}; {remedy}") from error
         return is_changed
 
     def check(
@@ -135,7 +141,8 @@ class RbdPool(Pool):
         try:
             sample = self._probe.run()
         except OSError as error:
-            yield Finding("pool", Verdict.FAILED, str(self._unusable(error)), checks.remedy_for(error, self._images))
+            remedy = checks.remedy_for(error, self._images, self._probe.ceph_pools)
+            yield Finding("pool", Verdict.FAILED, str(self._unusable(error)), remedy)
             return
         if sample.is_full:
             remedy = "delete disks, purge leftovers, raise the pool's quota, or add OSDs"
@@ -145,7 +152,12 @@ class RbdPool(Pool):
         yield Finding(
             "pool", Verdict.OK, f"{written} from {', '.join(sample.client_addresses)}; it is {sample.identity}"
         )
-        yield from checks.check_profile(self.name, self._images)
+        if sample.is_nearly_full:
+            problem = str(self.offline("is nearly full, and takes no new or larger disk"))
+            yield Finding("pool", Verdict.WARNING, problem, "see `ceph health detail`; delete disks, or add OSDs")
+        yield from checks.check_profile(self.name, self._images, self._probe.ceph_pools)
+        with suppress(OSError):  # the write has shown that the pool works
+            yield from check_trash(self.name, self._images)
         if open_in_qemu is not None:
             yield checks.check_qemu(self.name, self._images, open_in_qemu)
 

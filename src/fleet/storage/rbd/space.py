@@ -16,6 +16,7 @@ from fleet.storage.rbd.names import GuestImage
 from fleet.telemetry import get_logger
 from fleet.time_limit import in_thread
 
+DATA_POOL_SETTING: Final = "rbd_default_data_pool"
 OBJECT_BYTES: Final = 4 * MIB
 CENSUS_VALID_SECONDS: Final = 900.0
 CENSUS_SECONDS_MAX: Final = 600.0
@@ -24,11 +25,19 @@ CENSUS_WAIT_SECONDS: Final = 10.0
 _log = get_logger(__name__)
 
 
+def read_data_pool(images: RbdImages) -> str:
+    """Return Ceph's pool that gets the data of new images. The file, the monitors or the pool can name it."""
+    settings = images.ceph.json("rbd", "config", "pool", "list", images.ceph_pool)
+    values = {setting["name"]: setting["value"] for setting in settings}
+    return values.get(DATA_POOL_SETTING) or images.ceph_pool
+
+
 def read_stats(images: RbdImages) -> Mapping[str, int]:
+    data_pool = read_data_pool(images)
     for pool in images.ceph.json("ceph", "df", "detail")["pools"]:
-        if pool["name"] == images.ceph_pool and (pool["stats"]["stored"] or pool["stats"]["max_avail"]):
+        if pool["name"] == data_pool and (pool["stats"]["stored"] or pool["stats"]["max_avail"]):
             return dict(pool["stats"])
-    raise OSError(errno.ENODATA, f"`ceph df` has no figures for {images.ceph_pool}; see whether a manager runs")
+    raise OSError(errno.ENODATA, f"`ceph df` has no figures for {data_pool}; see whether a manager runs")
 
 
 def space_of(stats: Mapping[str, int], declared_gb: int | None) -> PoolSpace:

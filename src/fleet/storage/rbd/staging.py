@@ -25,6 +25,7 @@ from fleet.storage.files import is_present, make_folder, rename_durably
 from fleet.storage.home import VARIABLES
 from fleet.storage.pool import STAGING_PREFIX, Staging
 from fleet.storage.rbd import variables
+from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.names import RECEIPT
 from fleet.storage.rbd.parts import Parts
 
@@ -121,7 +122,14 @@ class StagedImages(Staging):
                 staged.remove(part)
         with suppress(FileNotFoundError):
             shutil.rmtree(self._local_folder)
-        self.guest.remove(staged - records)
+        side_by_side(self._remove_part, staged - records)
+
+    def _remove_part(self, part: str) -> None:
+        _, role, original = part.split(".", 2)
+        if role in {_OLD, _OBSOLETE}:
+            self.guest.remove_replaced(part, original)
+        else:
+            self.guest.remove([part])
 
     def _install_local_variables(self) -> None:
         """Only the node that began the restore has the new file. Any other node will read the pool's copy."""

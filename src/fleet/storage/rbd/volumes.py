@@ -11,7 +11,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, unfit_request
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.model.units import GIB
 from fleet.storage.files import no_room, require_room
@@ -25,6 +25,7 @@ from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.forks import Origin, RbdClone
 from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.mirroring import MirrorRole, non_primary_problem
 from fleet.storage.rbd.names import (
     COPY,
     IMAGE_DISK,
@@ -37,8 +38,10 @@ from fleet.storage.rbd.names import (
     disk_of,
     part_for,
 )
+from fleet.storage.rbd.obstacles import obstacle_to_writing
 from fleet.storage.rbd.parts import Parts
 from fleet.storage.rbd.staging import StagedImages, displaced_part
+from fleet.storage.rbd.trash import trashed_names
 from fleet.storage.volume import PendingVolume, Volume
 from fleet.time_limit import in_thread
 
@@ -118,6 +121,21 @@ class RbdVolumes(GuestVolumes):
     def exists(self, volume: Volume) -> bool:
         return self._name_of(volume) in self._images.names()
 
+    def way_back(self, name: str, volume: Volume | None = None) -> str:
+        if volume is None:
+            parts = {part_for(name, own_disk=False), part_for(name, own_disk=True)}
+            locations = sorted(self._volume(part).location for part in parts)
+        else:
+            locations = [volume.location]
+        with suppress(OSError):  # the loss of the disk matters more
+            trashed = trashed_names(self._images)
+            ids = [image_id for image_id, former in trashed.items() if self._images.location(former) in locations]
+            if len(ids) == 1:
+                return f"take it out of Ceph's trash with `rbd trash restore {self._images.ceph_pool}/{ids[0]}`"
+            if ids:  # an earlier disk had the same name
+                return f"find it with `rbd trash ls --long {self._images.ceph_pool}`, and restore it"
+        return f"if its image was renamed, give it back the name {' or '.join(locations)}"
+
     def is_restored(self, volume: Volume) -> bool:
         return volume.basename == self._parts.basename(OWN_DISK)
 
@@ -128,8 +146,13 @@ class RbdVolumes(GuestVolumes):
         """This includes the base, because a copy of a clone does."""
         name = self._name_of(volume)
         info = self._images.info(name)
-        layers = [name] if info.parent is None else [name, info.parent]
-        return min(info.size_bytes, sum(side_by_side(self._images.own_bytes, layers)))
+        if info.parent is None:
+            layer_bytes = [self._images.own_bytes(name)]
+        elif info.parent.name is None:  # `rbd du` needs a name, so the base counts as full
+            layer_bytes = [self._images.own_bytes(name), info.parent.overlap_bytes]
+        else:
+            layer_bytes = side_by_side(self._images.own_bytes, [name, info.parent.name])
+        return min(info.size_bytes, sum(layer_bytes))
 
     def is_blank(self, volume: Volume) -> bool:
         return self._images.own_bytes(self._name_of(volume)) == 0
@@ -141,10 +164,26 @@ class RbdVolumes(GuestVolumes):
         if self._free_bytes() - reserved_bytes < size_bytes:
             raise no_room(f"Ceph's pool {self._images.ceph_pool}", size_bytes, content)
 
+    def require_writable(self, name: str | None = None) -> None:
+        with file_errors("the mirroring of the guest's disks cannot be read", transient=True):
+            parts = self._parts_of_disk(name)
+            roles = side_by_side(self._images.mirror_role, map(self._parts.name, parts))
+        for part, role in zip(parts, roles, strict=True):
+            if role is MirrorRole.NON_PRIMARY:  # no wait ends that
+                raise unfit_request(non_primary_problem(self._volume(part).location))
+
+    def _parts_of_disk(self, name: str | None) -> list[str]:
+        """Without a name: of all disks."""
+        return [part for part in self._parts.listed() if disk_of(part) and name in {None, disk_of(part)}]
+
     def require_unused(self, name: str | None = None) -> None:
-        with file_errors("the clients of the guest's disks cannot be read", transient=True):
-            parts = [part for part in self._parts.listed() if disk_of(part) and name in {None, disk_of(part)}]
+        with file_errors("the clients of the guest's disks cannot be read", transient=True), shared_listings():
+            self.require_writable(name)
+            parts = self._parts_of_disk(name)
             watchers = side_by_side(self._images.watchers, map(self._parts.name, parts))
+            locks = side_by_side(partial(obstacle_to_writing, self._images), map(self._parts.name, parts))
+        if lock := next(filter(None, locks), None):
+            raise HypervisorError(Fault.DISK_LOCKED, lock, transient=True, by_request=True)
         for part, addresses in zip(parts, watchers, strict=True):
             if addresses:
                 problem = f"another host or process has disk {disk_of(part)} open in pool {self.pool}"
@@ -241,15 +280,17 @@ class RbdVolumes(GuestVolumes):
             self._images.touch(self._parts.name(MARK + marker))
 
     def remove_marker(self, marker: str) -> None:
-        self._images.remove(self._parts.name(MARK + marker))
+        self._parts.remove([MARK + marker])
 
     def set_marker(self, marker: str | None) -> None:
         present = self.markers()
         wanted = set() if marker is None else {marker}
 
         def toggle(changed: str) -> None:
-            change = self._images.remove if changed in present else self._images.touch
-            change(self._parts.name(MARK + changed))
+            if changed in present:
+                self.remove_marker(changed)
+            else:
+                self._images.touch(self._parts.name(MARK + changed))
 
         side_by_side(toggle, present ^ wanted)
         self._images.listing.invalidate()

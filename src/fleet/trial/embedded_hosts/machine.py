@@ -10,8 +10,10 @@ libvirt needs most of them. Hosts reach each other's sockets there.
 import contextlib
 import ctypes
 import fcntl
+import grp
 import json
 import os
+import pwd
 import select
 import shutil
 import signal
@@ -83,6 +85,7 @@ def run(packages: Path, state: Path, services: list[Supervised]) -> int:
         identity = state / "etc/libvirt/libvirtd.conf"
         if not identity.exists() or not identity.stat().st_size:
             identity.write_text(f'host_uuid = "{uuid.uuid4()}"\nmin_workers = 20\n')  # as many as its maximum
+        name_user(state)
         os.environ.update(environment(HOSTS / state.name))
         daemons = [Supervised([name, "--timeout", "0"], state / f"{name}.log") for name in ("virtlogd", "libvirtd")]
         serve(daemons, services)
@@ -145,6 +148,22 @@ def fork_inside(packages: Path, hosts: Path) -> int:
     mount("proc", "/proc", "proc", MS_NOSUID_NODEV_NOEXEC)
     os.chdir("/")
     return 0
+
+
+def name_user(state: Path) -> None:
+    """Give `UID` a user and a group, for this host alone, if the machine has none. libvirtd 11 needs them."""
+    entries = {
+        "passwd": (pwd.getpwuid, f"fleet-host:x:{UID}:{UID}::{HOSTS / state.name}:/usr/sbin/nologin"),
+        "group": (grp.getgrgid, f"fleet-host:x:{UID}:"),
+    }
+    for name, (look_up, line) in entries.items():
+        try:
+            look_up(UID)
+        except KeyError:
+            original = Path("/etc", name)
+            extended = state / "run" / name
+            extended.write_bytes(f"{line}\n".encode() + original.read_bytes())
+            mount(str(extended), str(original), "", MS_BIND_REC)
 
 
 def call(function: str, *arguments: int | bytes) -> None:

@@ -77,7 +77,9 @@ def main() -> int:
     host = options["plug"]
     if options["action"] == "status":
         return 0 if is_on(state, host) else STATUS_OFF
-    return 0 if options["action"] == "off" and switch(state, host, on=False) else 1
+    if options["action"] not in {"on", "off"}:
+        return 1
+    return 0 if switch(state, host, on=options["action"] == "on") else 1
 
 
 if __name__ == "__main__":

@@ -145,6 +145,7 @@ export route_metric=0
   "    - to: "*) destination=$value ;;
   "      via: "*) gateway=$value ;;
   "      metric: "*) add_route ;;
+  "    gateway6: "*) ip -6 route add default via "$value" dev "$interface" ;;
   "    - "*) ip addr add "$value" dev "$interface" && addresses="$addresses ${value%/*}" ;;
   "      addresses:") dns_list=servers ;;
   "      search:") dns_list=domains ;;

@@ -7,8 +7,8 @@ import { amount } from "../lib/format.js";
 import { DISK, FLAG } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
-import { button, copyable, notice, warningsOf } from "../ui/widgets.js";
-import { SETTLED } from "./instance.js";
+import { copyable, notice, warningsOf } from "../ui/widgets.js";
+import { actionButton } from "./offer.js";
 
 const DATA_DISKS_MAX = 8;
 
@@ -75,28 +75,23 @@ const remove = ({ uuid, name, state }, disk) => ({
   run: async () => follow(await request("DELETE", `/instances/${uuid}/disks/${disk.name}`), "the removal"),
 });
 
-const canChange = (instance) => SETTLED.includes(instance.state) && !instance.disk_move && !instance.rescue;
-
-export const moveRootButton = (instance) =>
-  canChange(instance) &&
-  instance.disk_gb > 0 &&
-  may("POST /instances/{uuid}/disks/{name}/move") &&
-  button("Move root disk", () => openAction(move(instance, { name: "root", pool: instance.pool })));
+export function moveRootButton(instance) {
+  const open = () => openAction(move(instance, { name: "root", pool: instance.pool }));
+  const isOffered = instance.disk_gb > 0 && may("POST /instances/{uuid}/disks/{name}/move");
+  return isOffered && actionButton(instance, "move_disk", "Move root disk", open);
+}
 
 export const addDiskButton = (instance) =>
-  canChange(instance) &&
   instance.data_disks.length < DATA_DISKS_MAX &&
   may("POST /instances/{uuid}/disks") &&
-  button("Add disk", () => openAction(add(instance)));
+  actionButton(instance, "add_disk", "Add disk", () => openAction(add(instance)));
 
 export function diskActions(instance, disk) {
-  const opener = (dialog) => () => openAction(dialog(instance, disk));
-  const canRemove = !instance.protected && instance.state !== "paused";
-  return (
-    canChange(instance) && [
-      may("PATCH /instances/{uuid}/disks/{name}") && button("Grow", opener(grow), "plain"),
-      may("POST /instances/{uuid}/disks/{name}/move") && button("Move", opener(move), "plain"),
-      canRemove && may("DELETE /instances/{uuid}/disks/{name}") && button("Remove", opener(remove), "plain.danger"),
-    ]
-  );
+  const offer = (action, text, dialog, kind = "plain") =>
+    actionButton(instance, action, text, () => openAction(dialog(instance, disk)), kind);
+  return [
+    may("PATCH /instances/{uuid}/disks/{name}") && offer("resize_disk", "Grow", grow),
+    may("POST /instances/{uuid}/disks/{name}/move") && offer("move_disk", "Move", move),
+    may("DELETE /instances/{uuid}/disks/{name}") && offer("remove_disk", "Remove", remove, "plain.danger"),
+  ];
 }

@@ -6,7 +6,7 @@ import { transfer } from "../lib/files.js";
 import { go } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
 import { DIGEST, DISK, FILE, LONG_TEXT } from "../lib/types.js";
-import { openAction } from "../ui/dialog.js";
+import { goWithWarnings, openAction } from "../ui/dialog.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, notice } from "../ui/widgets.js";
 
@@ -21,7 +21,7 @@ const FORMATS = "A disk in qcow2 or raw format, or a Linux kernel.";
 const INITRD_HINT = "Only for a kernel.";
 
 /** An addition can end long after its dialog was closed, and must not take the user away from other work. */
-const showAdded = (image, { signal }) => !signal.aborted && go(`images/${image.name}`);
+const showAdded = (image, { signal }) => !signal.aborted && goWithWarnings(image, `images/${image.name}`);
 
 function byUrl() {
   const send = idempotentPost(IMPORT_MS);

@@ -6,13 +6,12 @@ import { counted, duration, heading, size } from "../lib/format.js";
 import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY, SSH_KEYS } from "../lib/types.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
-import { button, notice, warningsOf } from "../ui/widgets.js";
+import { notice, warningsOf } from "../ui/widgets.js";
 import { clearedHardware, hardwareFields } from "./hardware.js";
+import { actionButton } from "./offer.js";
 import { previewPlacement, remedies } from "./placement.js";
 import { shutdownField } from "./shutdown.js";
 import { update } from "./update.js";
-
-export const SETTLED = ["running", "paused", "stopped", "sleeping"];
 
 const start = ({ node, state }) => ({
   preview: () =>
@@ -158,27 +157,25 @@ function openDialog(instance, verb, dialog) {
 export const openStop = (instance) => openDialog(instance, "stop", stop);
 
 export function instanceActions(instance) {
-  const { state, external, gpus, origin } = instance;
-  const offer = (verb, dialog, route = `POST /instances/{uuid}/${verb}`) => {
+  const { state } = instance;
+  if (["deleting", "deleted"].includes(state)) return null;
+  const offer = (verb, dialog, route = `POST /instances/{uuid}/${verb}`, action = verb) => {
     const open = () => openDialog(instance, verb, dialog);
-    return may(route) && button(heading(verb), open, verb === "delete" ? "danger" : "");
+    return may(route) && actionButton(instance, action, heading(verb), open, verb === "delete" ? "danger" : "");
   };
-  const exists = !["deleting", "deleted"].includes(state);
-  const hasGuest = SETTLED.includes(state) && !external;
-  const canCopy = hasGuest && origin !== "adopted" && !instance.rescue;
-  const hasDevices = gpus > 0 || instance.hardware?.devices.length > 0;
   // These two have no guest left that could continue.
   const canResume = state === "paused" && !["panicked", "shutting_down"].includes(instance.pause_reason);
+  // A start of a running guest, and a stop of a stopped one, are accepted but would do nothing.
   return [
-    hasGuest && state !== "running" && !canResume && offer("start", start),
-    hasGuest && canResume && offer("resume", resume, "POST /instances/{uuid}/start"),
-    hasGuest && (state !== "stopped" || Boolean(instance.rescue)) && offer("stop", stop),
-    hasGuest && ["running", "paused"].includes(state) && !instance.rescue && offer("reboot", reboot),
-    canCopy && state === "stopped" && offer("rescue", rescue),
-    canCopy && (!hasDevices || state === "stopped") && offer("migrate", migrate),
-    ["running", "stopped"].includes(state) && origin !== "adopted" && !instance.rescue && offer("resize", resize),
-    canCopy && !hasDevices && offer("fork", fork),
-    exists && offer("update", update, "PATCH /instances/{uuid}"),
-    exists && !instance.protected && offer("delete", remove, "DELETE /instances/{uuid}"),
+    state !== "running" && !canResume && offer("start", start),
+    canResume && offer("resume", resume, "POST /instances/{uuid}/start", "start"),
+    (state !== "stopped" || Boolean(instance.rescue)) && offer("stop", stop),
+    offer("reboot", reboot),
+    offer("rescue", rescue),
+    offer("migrate", migrate),
+    offer("resize", resize),
+    offer("fork", fork),
+    offer("update", update, "PATCH /instances/{uuid}"),
+    offer("delete", remove, "DELETE /instances/{uuid}"),
   ];
 }

@@ -9,7 +9,18 @@ import { goWithWarnings, ifWarned, openAction } from "../ui/dialog.js";
 import { button, notice } from "../ui/widgets.js";
 
 /** What the API gets for an empty field. */
-const UNSET = { subnet: null, gateway: null, dns: [], range: null, namespaces: [], filter: false };
+const UNSET = {
+  subnet: null,
+  gateway: null,
+  dns: [],
+  range: null,
+  second_subnet: null,
+  second_gateway: null,
+  second_range: null,
+  exclude: [],
+  namespaces: [],
+  filter: false,
+};
 
 const settingsOf = (values) =>
   Object.fromEntries(Object.entries(UNSET).map(([name, unset]) => [name, values[name] ?? unset]));
@@ -26,12 +37,16 @@ const settingFields = (network) =>
       type: LONG_TEXT,
       hint: "Such as 192.0.2.50-192.0.2.250. Keep it away from DHCP pools and other machines.",
     },
+    { name: "second_subnet", label: "Second subnet", hint: "Of the other IP version, such as 2001:db8::/64." },
+    { name: "second_gateway", label: "Second gateway" },
+    { name: "second_range", label: "Second range", type: LONG_TEXT },
+    { name: "exclude", label: "Excluded", type: NAMES, hint: "Addresses and ranges that no guest gets." },
     { name: "filter", label: "Filter", type: FLAG, hint: "With a range: guests send only from their own addresses." },
   ].map((field) => ({ ...field, value: network[field.name] ?? undefined }));
 
 const consequences = ({ namespaces, range, filter }) => [
   el("p", namespaces?.length ? `Only ${namespaces.join(", ")} can join it.` : "Every namespace can join it."),
-  el("p", range ? "A guest that joins gets an address of the range." : "fleet gives out no addresses."),
+  el("p", range ? "A guest that joins gets an address of each range." : "fleet gives out no addresses."),
   !(range && filter) && notice("warn", "A guest that joins is not filtered: it can take any address, and answer DHCP."),
 ];
 
@@ -47,7 +62,7 @@ function createNetwork() {
     ],
     preview: consequences,
     async run(body, { signal }) {
-      const network = await send("/networks", { ...body, ...settingsOf(body) });
+      const network = await send("/networks", { ...body, filter: settingsOf(body).filter });
       if (!signal.aborted) goWithWarnings(network, `networks/${network.name}`);
     },
   };

@@ -75,6 +75,7 @@ export const imageReminder = () =>
 
 export async function previewPlacement(body, form) {
   const decision = await post("/placements/explain", body);
+  if (decision.obstacle) return notice("bad", sentence(decision.obstacle));
   const unpaid = decision.charged_to?.refuses;
   const fits = decision.outcome !== "refused" && !unpaid;
   if (fits && hasNothingToBoot(body)) return imageReminder();

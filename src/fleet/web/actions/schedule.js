@@ -2,9 +2,6 @@
 
 import { INTEGER, TIME } from "../lib/types.js";
 
-/** Only such an instance can have snapshots. */
-export const hasOwnDisk = ({ external, origin, disk_gb: disk }) => !external && origin !== "adopted" && disk > 0;
-
 export const scheduleFields = ({ snapshot_every_seconds: seconds, snapshot_keep: keep } = {}) => [
   {
     name: "snapshot_every_seconds",

@@ -11,7 +11,8 @@ import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, copyable, facts, notice, when } from "../ui/widgets.js";
-import { SETTLED, openStop } from "./instance.js";
+import { openStop } from "./instance.js";
+import { actionButton, refusalOf } from "./offer.js";
 
 export function takeSnapshotButton(instance) {
   const { uuid, name, state, data_disks: disks } = instance;
@@ -29,17 +30,14 @@ export function takeSnapshotButton(instance) {
       ),
     run: async (body) => followOperation(await send(`/instances/${uuid}/snapshots`, body)),
   };
-  const isAllowed = SETTLED.includes(state) && !instance.rescue && may("POST /instances/{uuid}/snapshots");
-  return isAllowed && button("Take snapshot", () => openAction(dialog));
+  const open = () => openAction(dialog);
+  return may("POST /instances/{uuid}/snapshots") && actionButton(instance, "snapshot", "Take snapshot", open);
 }
 
 function restoreObstacle(instance, snapshot) {
-  const { name, state } = instance;
-  if (instance.namespace !== snapshot.namespace) return `${name} is not in namespace ${snapshot.namespace}.`;
-  if (["deleting", "deleted"].includes(state)) return `${name} was deleted. Name another instance, or create one.`;
-  if (instance.protected) return `${name} is protected. Update it to remove the protection.`;
-  if (!["stopped", "sleeping"].includes(state)) return `${name} is in state ${state}. It must be stopped first.`;
-  return null;
+  if (instance.namespace !== snapshot.namespace) return `${instance.name} is not in namespace ${snapshot.namespace}.`;
+  if (instance.state === "deleted") return `${instance.name} was deleted. Name another instance, or create one.`;
+  return refusalOf(instance, "restore");
 }
 
 function diskActions(instance, snapshot, chosen) {

@@ -6,8 +6,9 @@ import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
 import { ifWarned } from "../ui/dialog.js";
 import { warningsOf } from "../ui/widgets.js";
+import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
-import { hasOwnDisk, scheduleFields } from "./schedule.js";
+import { scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
 
 const LABELS = {
@@ -88,7 +89,7 @@ export function update(instance) {
       { name: "placement_rules", label: "Rules", type: JSON_VALUE, value: before.placement_rules },
       { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
-      ...(hasOwnDisk(instance) ? scheduleFields(before) : []),
+      ...(refusalOf(instance, "schedule_snapshots") ? [] : scheduleFields(before)),
       !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
       ...(setsRates ? rateFields(instance) : []),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },

@@ -17,6 +17,11 @@ function keyCreated({ key, read_only: isReadOnly, lifetime_seconds: seconds }) {
   return `The ${kind}${named(key)} was created${phrase(", and lasts ", duration)(seconds)}`;
 }
 
+function conditionMuted({ condition, seconds }) {
+  const what = seconds === 0 ? "unmuted" : `muted${phrase(" for ", duration)(seconds)}`;
+  return `The condition${named(condition)} was ${what}`;
+}
+
 function passEnded({ nodes, corrections }) {
   const checked = nodes === undefined ? "the nodes" : counted(nodes, "node");
   return `The reconciler checked ${checked}${corrections ? `, and corrected ${counted(corrections, "counter")}` : ""}`;
@@ -24,6 +29,7 @@ function passEnded({ nodes, corrections }) {
 
 export const CLUSTER = {
   "configuration changed": settingChanged,
+  "condition muted": conditionMuted,
   "image added": ({ image }) => `The image${named(image)} was added`,
   "leftover purge requested": ({ path }) => `The purge of the leftover${named(path)} was requested`,
   "leftover purged": ({ path }) => `The leftover${named(path)} was purged`,
@@ -78,6 +84,8 @@ export const CLUSTER = {
   "network deleted": ({ name }) => `The network${named(name)} was deleted`,
   "database restored": ({ ended }) =>
     `The database was restored from a backup${ended ? `, which ended ${counted(ended, "operation")}` : ""}`,
+  "database started without a member": () =>
+    "The database started without one of its members, so changes of the last seconds before may be lost",
   "deleted instances will be removed": ({ starts_in_days: days }) =>
     `The records of long deleted instances will be removed${days ? ` in ${counted(days, "day")}` : ""}`,
   "queue server evicts keys": ({ policy }) =>

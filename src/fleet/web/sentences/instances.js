@@ -98,6 +98,8 @@ export const INSTANCES = {
   "instance rebooted": ({ node }) => `The guest rebooted${on(node)}`,
   "instance delete requested": deleteRequested,
   "instance updated": updated,
+  "instance got the present settings of its networks": ({ networks = {} }) =>
+    `The guest got the present gateway and DNS servers of ${Object.keys(networks).join(", ") || "its networks"}`,
   "instance updated against its own constraints": () => "A forced change added rules that do not hold on its node",
   usage: ({ "rss kb": resident, "actual kb": allocated }) =>
     resident && allocated

@@ -57,6 +57,15 @@ const failures = (failed = {}) =>
       .join(", "),
   );
 
+const RETURNS = {
+  switch_on: "fleet will switch the node on after its evacuation",
+  awaited: "fleet waits for the node to come back healthy",
+  probation: "The node is healthy, and its probation has begun",
+  last_resort: "The node has failed twice, and stays closed except as the last resort",
+  opened: "The node has passed its probation",
+  ended: "fleet no longer brings the node back",
+};
+
 function fencingRequested({ action, automatic }) {
   if (action === "check") return "A test of the fence agent was requested";
   const subject = action === "block" ? "A block of the node in Ceph" : "A power cut of the node";
@@ -89,6 +98,8 @@ export const NODES = {
   "node scheduling changed": ({ to: scheduling }) => SCHEDULING[scheduling] ?? "The node's scheduling has changed",
   "node capacity counted changed": ({ counted: counts }) =>
     `The node's capacity ${counts ? "counts" : "no longer counts"} in the cluster's totals`,
+  "node has a second name for a restricted bridge": ({ network, second_name: name }) =>
+    `The node has a second name${named(name)} for the bridge of the network${named(network)}`,
   "node ranks last after a failed create": ({ error }) =>
     `A create failed, so the node is chosen last for a while${because(error)}`,
   "node cordoned after failed creates": ({ failures: count, error }) =>
@@ -101,6 +112,8 @@ export const NODES = {
   "hardware not offered": ({ reason }) => `The node reports a hardware problem${because(reason)}`,
   "node storage offline": ({ reason }) => `The node's storage is offline${because(reason)}`,
   "node storage online": () => "The node's storage is online again",
+  "node network broken": ({ reason }) => `The node's network is broken${because(reason)}`,
+  "node network repaired": () => "The node's network is repaired",
   "storage pool offline": ({ pool, reason }) => `The pool${named(pool)} is offline${because(reason)}`,
   "storage pool online": ({ pool }) => `The pool${named(pool)} is online`,
 
@@ -111,6 +124,8 @@ export const NODES = {
   "automatic fencing refused": ({ detail }) => `fleet will not fence the node by itself${because(detail)}`,
   "fencing requested": fencingRequested,
   "fencing ended": fencingEnded,
+  "node return changed": ({ state, reason }) =>
+    `${RETURNS[state] ?? "The node's return has changed"}${reasonOf(reason)}`,
   "node block changed": ({ state, reason }) => `${BLOCKS[state] ?? "The node's block has changed"}${reasonOf(reason)}`,
 
   "task started": ({ kind, moves }) => `The ${task(kind)} began${moves ? ` with ${counted(moves, "move")}` : ""}`,

@@ -62,15 +62,16 @@ export const goToCreated = (instance) => goWithWarnings(instance, `instances/${i
 
 /** Go to the view of something new, and show the warnings of its create there. */
 export function goWithWarnings(answer, path, query) {
-  const warn = () => {
-    const title = "Created with warnings";
-    const dialog = el("dialog", { "aria-label": title }, el("h2", title), el("div.stack", warningsOf(answer)));
-    const close = button("Close", () => dialog.close());
-    dialog.append(el("footer.row", close));
-    show(dialog);
-  };
+  const warn = () => openMessage("Created with warnings", warningsOf(answer));
   if (answer.warnings?.length) addEventListener("hashchange", warn, { once: true }); // A new view closes all dialogs.
   go(path, query);
+}
+
+export function openMessage(title, content) {
+  const dialog = el("dialog", { "aria-label": title }, el("h2", title), el("div.stack", content));
+  const close = button("Close", () => dialog.close());
+  dialog.append(el("footer.row", close));
+  show(dialog);
 }
 
 function show(dialog) {

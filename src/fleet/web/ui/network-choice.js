@@ -21,9 +21,9 @@ async function offeredNetworks() {
     get("/networks", { limit: NETWORKS_SHOWN + 1 }),
     may("GET /nodes") ? get("/nodes", { limit: NODES_READ }) : { items: [] },
   ]);
-  const described = ({ name, subnet, addresses_free: free }) => ({
+  const described = ({ name, subnet, second_subnet: secondSubnet, addresses_free: free }) => ({
     name,
-    details: [subnet, free !== null && `${addressCount(free)} free`].filter(Boolean).join(" · "),
+    details: [subnet, secondSubnet, free !== null && `${addressCount(free)} free`].filter(Boolean).join(" · "),
   });
   const covered = networks.items.flatMap((network) => [network.name, network.node_network]);
   const ofNodes = new Set(nodes.items.flatMap((node) => node.worker?.networks ?? []));

@@ -10,20 +10,34 @@ const PAUSES = {
   shutting_down: "The guest has powered off, but its process does not end.",
 };
 
-export const pauseText = (reason) => PAUSES[reason] ?? `libvirt has paused the guest, with the reason ${reason}.`;
+const pauseText = (reason) => PAUSES[reason] ?? `libvirt has paused the guest, with the reason ${reason}.`;
 
-export function stateBadges({ state, panicked, rescue, node_missing: isMissing }) {
-  const isInDoubt = state === "running" && (panicked || isMissing);
+const offlineMarks = ({ offline_pools: pools = [], offline_networks: networks = [] }) => [
+  ...pools.map((name) => `pool ${name} offline`),
+  ...networks.map((name) => `network ${name} offline`),
+];
+
+export function stateBadges(instance) {
+  const { state, panicked, rescue, node_missing: isMissing } = instance;
+  const offline = offlineMarks(instance);
+  const isInDoubt = state === "running" && (panicked || isMissing || offline.length > 0);
   return [
     isInDoubt ? badge(state, "") : badge(state),
     panicked && badge("panicked", "bad"),
     rescue && badge(rescue.is_over ? "rescue ends" : "rescue", "warn"),
     isMissing && badge("node missing", "bad"),
+    ...offline.map((mark) => badge(mark, "bad")),
   ];
 }
 
-export function stateNotice({ pause_reason: reason, panicked, rescue, node_missing: isMissing }) {
+export function stateNotice(instance) {
+  const { pause_reason: reason, panicked, rescue, node_missing: isMissing } = instance;
+  const { offline_pools: pools = [], offline_networks: networks = [] } = instance;
   if (isMissing) return notice("bad", "Its node has stopped reporting. The state is the last known one.");
+  if (pools.length) {
+    return notice("bad", `Its node has lost pool ${pools.join(", ")}, so the guest cannot use its disks there.`);
+  }
+  if (networks.length) return notice("bad", `Network ${networks.join(", ")} has no carrier on its node.`);
   if (reason) return notice("warn", pauseText(reason));
   if (rescue && !rescue.is_over) {
     const disk = "Its own root disk is /dev/disk/by-id/virtio-root.";

@@ -10,8 +10,16 @@ export const MOVES_SHOWN = 50;
 const MOVES_FOLLOWED = 8;
 const URGENCY = ["moving", "failed", "waiting", "planned", "cancelled", "skipped", "done"];
 
-export const taskTitle = ({ kind, node, relieve, put_back }) =>
-  [heading(kind), relieve && "to relieve pressure", put_back && "to put guests back", node].filter(Boolean).join(" ");
+export const taskTitle = ({ kind, node, relieve, put_back, broken_host }) =>
+  [
+    heading(kind),
+    relieve && "to relieve pressure",
+    put_back && "to put guests back",
+    node,
+    broken_host && `after it lost ${kind === "evacuate" ? "a storage" : "a network"}`,
+  ]
+    .filter(Boolean)
+    .join(" ");
 
 /** The nodes that the plan of a relief leaves under pressure. */
 export const unrelievedNodes = ({ unrelieved = [] }) =>

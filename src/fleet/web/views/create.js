@@ -22,7 +22,6 @@ import {
   MEMORY,
   NAMES,
   PAIRS,
-  RESTART,
   SSH_KEYS,
   TIME,
 } from "../lib/types.js";
@@ -137,7 +136,14 @@ const fieldGroups = (admin, linked) => ({
     { name: "wait_for_capacity_seconds", label: "Wait for capacity", type: TIME, hint: "Such as 10m." },
     { name: "sleep_after_idle_seconds", label: "Sleep when idle for", type: TIME, hint: "Such as 30m." },
     shutdownField({ placeholder: "60s" }),
-    { name: "restart", label: "Restart on failure", type: RESTART, hint: "After a crash or a kernel panic." },
+    {
+      name: "restart",
+      label: "Restart",
+      type: CHOICE,
+      placeholder: "the cluster's choice",
+      suggest: ["no", "on-failure"],
+      hint: "After a crash or a kernel panic.",
+    },
     admin && { name: "make_room", label: "Make room", type: FLAG, hint: "Migrate other instances if it does not fit." },
     { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },

@@ -40,10 +40,12 @@ function fixedAddresses([network, fixed]) {
   return [el("p", el("b", network)), settings];
 }
 
-const networkInterface = ({ network, addresses, floating, filtered }) => [
+const networkInterface = ({ network, addresses, floating, filtered, gateways, dns }) => [
   el("p", el("b", network), filtered ? ", filtered" : ", unfiltered"),
   addresses.map((address) => el("p", copyable(address))),
   floating.map((address) => el("p", "floating ", copyable(address))),
+  gateways.map((address) => el("p", `gateway ${address}`)),
+  dns.map((address) => el("p", `DNS ${address}`)),
 ];
 
 const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>

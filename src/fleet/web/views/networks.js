@@ -24,6 +24,7 @@ import {
 
 const FILTERED = { filtered: "true", unfiltered: "false" };
 
+const lines = (...texts) => texts.filter(Boolean).map((text) => el("p", copyable(text)));
 const members = ({ namespaces }) => (namespaces.length ? el("div.row", namespaces.map(namespaceLink)) : "all");
 const filterBadge = (isOn) => (isOn ? badge("filtered", "good") : badge("unfiltered", "warn"));
 const newGuests = ({ range, filter }) => filterBadge(range && filter);
@@ -37,7 +38,7 @@ const networkTable = (networks) =>
   table(networks, (network) => network.name, {
     Name: ({ name }) => link(name, `networks/${name}`),
     "Node network": (network) => network.node_network,
-    Subnet: (network) => copyable(network.subnet),
+    Subnet: (network) => lines(network.subnet, network.second_subnet),
     Addresses: rangeUse,
     Namespaces: members,
     "New guests": newGuests,
@@ -68,10 +69,11 @@ export function networkView(name) {
     const settings = facts({
       "Node network": network.node_network,
       Namespaces: members(network),
-      Subnet: copyable(network.subnet),
-      Gateway: copyable(network.gateway),
-      "DNS servers": network.dns.map((server) => el("p", copyable(server))),
-      Range: copyable(network.range),
+      Subnet: lines(network.subnet, network.second_subnet),
+      Gateway: lines(network.gateway, network.second_gateway),
+      "DNS servers": lines(...network.dns),
+      Range: lines(network.range, network.second_range),
+      Excluded: lines(...(network.exclude ?? [])), // compat(0.4.0): its API has no exclusions
       Addresses: rangeUse(network),
       "New guests": newGuests(network),
       Created: when(network.created_at),

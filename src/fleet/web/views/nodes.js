@@ -25,13 +25,21 @@ export async function findNodes(cursor, test) {
   return { items, next_cursor: cursor };
 }
 
-export const nodeBadges = ({ state, scheduling, worker, block, storage_pools: pools, pressed_for: causes }) => [
-  badge(state),
-  causes.map((cause) => badge(`${cause} pressure`, "warn")),
-  scheduling !== "enabled" && badge(scheduling),
-  block && badge(block.state === "pending" ? "block pending" : "blocked", "bad"),
-  worker?.emulated && badge("emulated", "warn"),
-  Object.values(pools).some((pool) => pool.offline) && badge("pool offline", "bad"),
+const RETURN_STATES = {
+  switch_on: "to be switched on",
+  awaited: "return awaited",
+  probation: "in probation",
+  last_resort: "last resort",
+};
+
+export const nodeBadges = (node) => [
+  badge(node.state),
+  node.pressed_for.map((cause) => badge(`${cause} pressure`, "warn")),
+  node.scheduling !== "enabled" && badge(node.scheduling),
+  node.return_state && badge(RETURN_STATES[node.return_state] ?? node.return_state, "warn"),
+  node.block && badge(node.block.state === "pending" ? "block pending" : "blocked", "bad"),
+  node.worker?.emulated && badge("emulated", "warn"),
+  Object.values(node.storage_pools).some((pool) => pool.offline) && badge("pool offline", "bad"),
 ];
 export const sampleAge = ({ sample_age_seconds: age }) => (age === null ? "no sample" : `${duration(age)} ago`);
 

@@ -1,12 +1,13 @@
 // What needs attention, the cluster's totals or a tenant's use, and the latest instances and decisions.
 
 import { rebalanceButton } from "../actions/maintenance.js";
+import { muteButton } from "../actions/mute.js";
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, percent, resourceStyle } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { attentionSection } from "../ui/attention.js";
 import { loadReader } from "../ui/chart.js";
+import { conditionSection } from "../ui/conditions.js";
 import { decisionList } from "../ui/decision.js";
 import { statusSection } from "../ui/status.js";
 import { taskTable } from "../ui/task.js";
@@ -96,7 +97,7 @@ export function overviewView() {
   const withLoad = loadReader();
   return [
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
-    attentionSection(),
+    conditionSection(muteButton),
     may("GET /status") && statusSection(),
     live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
     el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),

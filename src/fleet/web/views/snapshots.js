@@ -1,6 +1,5 @@
 // The snapshots of a namespace or an instance, and one snapshot.
 
-import { hasOwnDisk } from "../actions/schedule.js";
 import { exportButton, mayExport, snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
 import { get, session } from "../lib/api.js";
 import { el, nodesOf } from "../lib/dom.js";
@@ -38,7 +37,7 @@ function snapshotTable(snapshots, { withInstance = false } = {}) {
 }
 
 export function instanceSnapshots(instance) {
-  if (!hasOwnDisk(instance)) return null;
+  if (instance.external) return null;
   const list = pagedList({
     name: "snapshots",
     load: (cursor) => get("/snapshots", { instance: instance.uuid, limit: 5, cursor }),

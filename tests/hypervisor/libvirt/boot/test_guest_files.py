@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import hashlib
-import io
 import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import pycdlib
 import pytest
 import yaml
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.guest_files import host_name, seed, write_guest_files
+from fleet.hypervisor.libvirt.boot.guest_files import host_name, renew_kept_seed, seed, write_guest_files
 from fleet.hypervisor.libvirt.boot.network_config import seed_version
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.guest import user_data_digest
 from fleet.model.interfaces import interfaces_of, version_1_macs
 from fleet.storage.home import GuestHome
 from fleet.storage.pools import volumes_in
+from tests.support.guests.cloud_init import files_of
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 
@@ -30,24 +30,10 @@ def make(**changes: object) -> bytes:
     return seed(**values | changes)  # type: ignore[arg-type]  # the values differ in type
 
 
-def read(image: bytes) -> dict[str, bytes]:
-    disk = pycdlib.PyCdlib()
-    disk.open_fp(io.BytesIO(image))
-    found = {}
-    for entry in disk.list_children(joliet_path="/"):
-        if entry.is_file():
-            name = entry.file_identifier().decode("utf-16-be")
-            content = io.BytesIO()
-            disk.get_file_from_iso_fp(content, joliet_path=f"/{name}")
-            found[name] = content.getvalue()
-    disk.close()
-    return found
-
-
 def test_seed_has_label_and_files_that_cloud_init_looks_for() -> None:
     image = make(ssh_keys=["ssh-ed25519 AAAA a: #b"])
 
-    files = read(image)
+    files = files_of(image)
 
     assert image[32808:32814] == b"cidata"
     assert yaml.safe_load(files["meta-data"]) == {
@@ -59,16 +45,41 @@ def test_seed_has_label_and_files_that_cloud_init_looks_for() -> None:
     assert yaml.safe_load(files["vendor-data"]) == {"disable_root": False}
 
 
+@pytest.mark.parametrize(
+    ("kept", "changes", "is_renewed"),
+    [
+        (make(), {}, True),
+        (make(), {"user_data": "#!/bin/sh", "user_data_sha256": user_data_digest("#!/bin/sh")}, True),
+        (make(), {"user_data_sha256": user_data_digest("what a rebuilt ledger lacks")}, False),
+        (make(), {"interfaces": interfaces_of(UUID, {})}, False),
+        (make(), {"starts": False}, False),
+        (b"an operator's own", {}, False),
+    ],
+    ids=["outdated", "with user data", "lost user data", "applies only once", "stays off", "foreign"],
+)
+def test_kept_seed_is_renewed_only_for_a_boot_that_applies_it(
+    tmp_path: Path, kept: bytes, changes: dict[str, Any], is_renewed: bool
+) -> None:
+    home = GuestHome(tmp_path / UUID)
+    home.create(kept)
+    interfaces = interfaces_of(UUID, {"networks": ["lan"], "interfaces": {"lan": {"slot": 0}}})
+    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, interfaces=interfaces)
+
+    renew_kept_seed(home, replace(spec, **changes))
+
+    assert (home.seed.read_bytes() != kept) == is_renewed
+
+
 def test_user_data_arrives_as_it_was_given() -> None:
     script = "#!/bin/sh\necho 'ü: \"$HOME\"' # no newline at the end"
 
-    assert read(make(user_data=script))["user-data"] == script.encode()
+    assert files_of(make(user_data=script))["user-data"] == script.encode()
 
 
 def test_every_interface_is_configured_without_waiting_for_dhcpv6() -> None:
     [first, second] = ["52:54:00:00:00:01", "52:54:00:00:00:02"]
 
-    config = yaml.safe_load(read(make(mac_addresses=[first, second]))["network-config"])
+    config = yaml.safe_load(files_of(make(mac_addresses=[first, second]))["network-config"])
 
     assert [
         (entry["match"]["macaddress"], entry["set-name"], entry["dhcp4"], entry.get("dhcp6"))
@@ -112,7 +123,7 @@ def test_guest_of_version_1_gets_the_seed_of_release_5c5a996(tmp_path: Path, nam
 def test_new_guest_asks_dhcp_by_its_mac_and_prefers_its_first_network(tmp_path: Path) -> None:
     interfaces = interfaces_of(UUID, {"networks": ["lan", "dmz"]})
 
-    config = yaml.safe_load(read(written(tmp_path, interfaces=interfaces))["network-config"])
+    config = yaml.safe_load(files_of(written(tmp_path, interfaces=interfaces))["network-config"])
 
     assert [
         (entry["match"]["macaddress"], entry["dhcp4"], entry["dhcp-identifier"], entry["dhcp4-overrides"])
@@ -128,7 +139,7 @@ def test_only_a_fixed_ipv4_address_replaces_dhcp(tmp_path: Path) -> None:
     dmz = {"addresses": ["2001:db8::50/64"], "gateways": ["2001:db8::1"], "search": ["a.example", "example"]}
     interfaces = interfaces_of(UUID, {"networks": ["lan", "dmz"], "fixed_addresses": {"dmz": dmz, "lan": lan}})
 
-    first, second = yaml.safe_load(read(written(tmp_path, interfaces=interfaces))["network-config"])[
+    first, second = yaml.safe_load(files_of(written(tmp_path, interfaces=interfaces))["network-config"])[
         "ethernets"
     ].values()
 
@@ -166,7 +177,7 @@ def test_host_routes_precede_the_route_via_a_gateway_outside_the_subnet(tmp_path
     changes = with_gateway(address, gateway) | {"gateway_routes": True}
     spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, **changes)
 
-    config = yaml.safe_load(read(written(tmp_path, **changes))["network-config"])
+    config = yaml.safe_load(files_of(written(tmp_path, **changes))["network-config"])
 
     *routes, default = config["ethernets"]["eth0"]["routes"]
     assert ([(route["to"], route["via"]) for route in routes], default["via"]) == (host_routes, gateway)
@@ -178,3 +189,42 @@ def test_guest_of_version_2_gets_the_seed_of_release_0_2_0(tmp_path: Path) -> No
     digest = hashlib.sha256(written(tmp_path, **with_gateway("192.0.2.50/32", "198.51.100.1"))).hexdigest()
 
     assert digest == "51f415e17066183bf6617152718cf5b4dbfb71abb95c5bbc90aba1a86a46c40c"
+
+
+def in_range(**settings: Any) -> dict[str, Any]:
+    automatic = {"addresses": ["2001:db8::10/64"], "gateways": ["2001:db8::1"], "dns": ["2001:db8::53"]}
+    request = {"networks": ["lan"], "interfaces": {"lan": {"automatic": automatic, **settings}}}
+    return {"interfaces": interfaces_of(UUID, request), "networks": ("lan",), "gateway_routes": True}
+
+
+def test_guest_of_version_4_gets_the_seed_of_release_0_4_0(tmp_path: Path) -> None:
+    digest = hashlib.sha256(written(tmp_path, seed_utc_offset_seconds=0, **in_range(filtered=True))).hexdigest()
+
+    assert digest == "173f0c23fca742578f2bcedd38a3a77c44db709aac98804f0b407a31acebede9"
+
+
+@pytest.mark.parametrize(
+    ("changes", "version"),
+    [
+        ({"interfaces": interfaces_of(UUID, {"networks": ["lan"]})}, 2),
+        (with_gateway("192.0.2.50/32", "198.51.100.1"), 3),
+        (with_gateway("2001:db8::50/64", "2001:db8::1"), 5),
+        (in_range(), 5),
+    ],
+)
+def test_guest_needs_version_5_only_if_its_seed_differs(tmp_path: Path, changes: dict[str, Any], version: int) -> None:
+    changes = changes | {"gateway_routes": True}
+    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, portable_seed=True, **changes)
+
+    differs = written(tmp_path / "new", portable_seed=True, **changes) != written(tmp_path / "old", **changes)
+
+    assert (seed_version(spec), differs) == (version, version == 5)
+
+
+def test_filter_that_changes_under_a_running_guest_moves_no_file_of_its_seed(tmp_path: Path) -> None:
+    on = written(tmp_path / "on", portable_seed=True, **in_range(filtered=True))
+    off = written(tmp_path / "off", portable_seed=True, **in_range())
+
+    start = on.index(b"version: 2")
+    assert on != off
+    assert (on[:start], len(on)) == (off[:start], len(off))

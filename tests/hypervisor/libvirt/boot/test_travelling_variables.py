@@ -15,14 +15,14 @@ from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.storage_pools import PoolSample
-from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.power import change_power
-from tests.faults.operation_steps import begin, carry_on, clean, forked, running
-from tests.faults.sites import Outage
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import marked_pool, put_firmware
 from tests.hypervisor.libvirt_rig import NAMES, cached_image, use_libvirt
 from tests.servers import wait_until
+from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, running
+from tests.support.rigs.sites import Outage
 
 pytestmark = pytest.mark.system
 

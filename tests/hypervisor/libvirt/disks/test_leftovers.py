@@ -15,17 +15,17 @@ from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.leftovers import Leftover
 from fleet.model.operation import WorkResult
+from fleet.services.audit import domain_audit, domain_repairs
 from fleet.services.leftovers import catalogue
-from fleet.services.operations.delete import delete_instance
-from fleet.services.recovery import domain_audit
+from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.directory import entries as pool_entries
-from tests.faults.operation_steps import begin, carry_on
-from tests.faults.sites import Outage
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import marked_pool, open_driver
 from tests.hypervisor.libvirt_rig import cached_image, use_libvirt
-from tests.support.operation_requests import cancel_operation
+from tests.support.rigs.operation_steps import begin, carry_on
+from tests.support.rigs.sites import Outage
+from tests.support.services.operation_requests import cancel_operation
 
 pytestmark = pytest.mark.system
 
@@ -179,7 +179,7 @@ def test_disk_that_the_audit_keeps_outlasts_a_failed_migration(rig, uris):
     rig.driver("n2").receive(stale)
     rig.driver("n2").create(stale)
     audit = domain_audit.audit(rig.context)
-    clean_up = domain_audit.delete_domain(rig.context, audit, audit.one(stale.uuid, "n2", has_domain=True), "ann")
+    clean_up = domain_repairs.delete_domain(rig.context, audit, audit.one(stale.uuid, "n2", has_domain=True), "ann")
     assert rig.carry_out(clean_up.uuid) is WorkResult.DONE
     kept = only_leftover(rig)
 
@@ -210,7 +210,7 @@ def test_disk_that_a_repair_drops_outlasts_its_instance(rig, uris):
     assert (stray.origin, stray.disks) == ("unknown_disk", ("stray",))
     assert_purged(rig, stray)
 
-    domain_audit.correct_size(rig.context, domain_audit.audit(rig.context).false_size(uuid, None), "ann")
+    domain_repairs.correct_size(rig.context, domain_audit.audit(rig.context).false_size(uuid, None), "ann")
     assert domain_audit.audit(rig.context).differences == []
     assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
 

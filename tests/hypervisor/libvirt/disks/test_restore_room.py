@@ -8,11 +8,11 @@ import pytest
 from fleet.hypervisor.libvirt.disks import restore as disk_install
 from fleet.model.operation import WorkResult
 from fleet.model.units import MIB
-from fleet.services.operations.restore import restore_instance
-from tests.faults.disk_snapshots import taken
-from tests.faults.operation_steps import power
+from fleet.services.operations.snapshots.restore import restore_instance
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_rig import use_libvirt
+from tests.support.rigs.disk_snapshots import taken
+from tests.support.rigs.operation_steps import power
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("qemu_img")]
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
 from tests.servers import wait_until
-from tests.support.terminal import Terminal
+from tests.support.programs.terminal import Terminal
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 

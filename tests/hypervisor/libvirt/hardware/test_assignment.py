@@ -23,7 +23,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)
 FILES = GuestFiles(

@@ -23,7 +23,7 @@ from fleet.sysfs.files import text_of
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.libvirt_rig import hosts, uris  # noqa: F401 - fixtures
 from tests.servers import wait_until
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 pytestmark = [
     pytest.mark.system,

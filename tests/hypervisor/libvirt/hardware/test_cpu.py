@@ -13,11 +13,11 @@ from fleet.ledger.nodes import node_registry
 from fleet.model import cpu_features
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
-from tests.faults.operation_steps import assert_stays, begin, running
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.libvirt_rig import use_libvirt
+from tests.support.rigs.operation_steps import assert_stays, begin, running
 
 pytestmark = pytest.mark.system
 

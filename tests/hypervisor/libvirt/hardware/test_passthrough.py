@@ -18,7 +18,7 @@ from fleet.model.gpu_report import CardHolder
 from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY
-from tests.support.pci_bus import AUDIO, BRIDGE, GPU, NIC, USB, add_device
+from tests.support.hosts.pci_bus import AUDIO, BRIDGE, GPU, NIC, USB, add_device
 
 CARD = "0000:3b:00.0"
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)

@@ -6,6 +6,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
+from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID
@@ -13,6 +14,7 @@ from tests.hypervisor.system_libvirt import system_libvirt
 from tests.hypervisor.taps import in_network_of, shell
 from tests.provision import IPTABLES, required
 from tests.servers import wait_until
+from tests.support.guests.cloud_init import files_of
 
 pytestmark = pytest.mark.system
 
@@ -81,3 +83,77 @@ def test_guest_boots_on_its_new_network_with_the_mtu_of_the_bridge(
             assert words in console()
         assert driver.change_networks(UUID, only_prod)
         assert not driver.change_networks(UUID, replace(both, revision=3)), "it runs"
+
+
+def test_evacuated_guest_boots_with_a_new_seed_in_place_of_the_one_on_its_storage(host_packages, hosts_folder):
+    def spec_with(dns):
+        request = record(1, prod=PROD | {"automatic": PROD["automatic"] | {"dns": [dns]}}).request
+        interfaces = interfaces_of(UUID, request)
+        return replace(EMPTY, networks=("prod",), request=request, interfaces=interfaces, user_data=USER_DATA)
+
+    required(IPTABLES)
+    libvirt = load_binding(host_packages)
+    node = hosts_folder / "node"
+    with system_libvirt(host_packages, hosts_folder) as (process, uri):
+        in_network_of(process.pid, lambda: shell(BRIDGE))
+        connection = libvirt.open(uri)
+        connection.networkCreateXML("<network><name>prod</name><forward mode='bridge'/><bridge name='br0'/></network>")
+        driver = open_driver(uri, node, networks="prod=libvirt:prod")
+        driver.create(spec_with("192.0.2.2"))
+        driver.delete(UUID, keep_disks=True)
+
+        driver.create(replace(spec_with("192.0.2.53"), portable_seed=True, reuses_disk=True))
+
+        files = files_of((node / "guests" / UUID / "seed.iso").read_bytes())
+        assert b"192.0.2.53" in files["network-config"]
+        assert driver.user_data(UUID) == USER_DATA
+        assert Feature.PORTABLE_SEED in driver.guest(UUID).features
+
+
+def test_stopped_guest_adopts_the_newest_seed_and_follows_its_record(host_packages, hosts_folder):
+    def seed_files():
+        return files_of((node / "guests" / UUID / "seed.iso").read_bytes())
+
+    def filter_name():
+        definition = ET.fromstring(connection.lookupByUUIDString(UUID).XMLDesc())
+        return [reference.get("filter") for reference in definition.iter("filterref")]
+
+    required(IPTABLES)
+    libvirt = load_binding(host_packages)
+    node = hosts_folder / "node"
+    first = record(1, prod=PROD)
+    with system_libvirt(host_packages, hosts_folder) as (process, uri):
+        in_network_of(process.pid, lambda: shell(BRIDGE))
+        connection = libvirt.open(uri)
+        connection.networkCreateXML("<network><name>prod</name><forward mode='bridge'/><bridge name='br0'/></network>")
+        driver = open_driver(uri, node, networks="prod=libvirt:prod")
+        spec = replace(EMPTY, networks=("prod",), request=first.request, user_data=USER_DATA, new_machine_id=True)
+        driver.create(replace(spec, interfaces=interfaces_of(UUID, first.request)))
+        old = seed_files()
+
+        assert driver.change_networks(UUID, first)
+        assert (seed_files(), filter_name()) == (old, ["fleet-ipv4-1"]), "it runs"
+        assert Feature.PORTABLE_SEED not in driver.guest(UUID).features
+
+        driver.stop(UUID, force=True)
+        assert driver.change_networks(UUID, first)
+        new = seed_files()
+        assert b"accept-ra: false" in new.pop("network-config")
+        assert new == {name: old[name] for name in ("meta-data", "user-data", "vendor-data")}
+        assert filter_name() == ["fleet-static-ipv4-1"]
+        assert {Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID} <= set(driver.guest(UUID).features)
+
+        assert driver.change_networks(UUID, record(2, prod=PROD | {"filtered": False}))
+        assert b"accept-ra" not in seed_files()["network-config"], "the digest is the same, but the seed is not"
+        automatic = PROD["automatic"] | {"dns": ["192.0.2.53"]}
+        assert driver.change_networks(UUID, record(3, prod=PROD | {"automatic": automatic}))
+        assert b"192.0.2.53" in seed_files()["network-config"]
+
+        readdressed = record(4, prod={"slot": 1, "filtered": True})
+        named = {"fixed_addresses": {"prod": {"addresses": ["192.0.2.50/24"]}}}
+        assert driver.change_networks(UUID, replace(readdressed, request=readdressed.request | named))
+        definition = ET.fromstring(connection.lookupByUUIDString(UUID).XMLDesc())
+        passing = {parameter.get("value") for parameter in definition.iterfind(".//filterref/parameter")}
+        assert passing & {"192.0.2.10", "192.0.2.50"} == {"192.0.2.50"}
+        assert b"192.0.2.50/24" in seed_files()["network-config"]
+        assert seed_files()["meta-data"] == old["meta-data"], "the instance-id stays, and so do the SSH host keys"

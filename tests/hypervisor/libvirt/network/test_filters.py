@@ -76,21 +76,23 @@ def host(host_packages, hosts_folder):
         yield process.pid, libvirt.open(uri), open_driver(uri, hosts_folder / "node", networks="lan=libvirt:lan")
 
 
-def arriving(sender: int, receiver: int) -> set[str]:
-    last = udp(MAC, OWN, 9, 9)
-    for frame in (*FRAMES.values(), last):
+def arriving(sender: int, receiver: int, frames: dict[str, bytes] = FRAMES) -> set[str]:
+    last = arp(MAC, MAC, "192.0.2.9", 0x8035)
+    for frame in (*frames.values(), last):
         os.write(sender, frame)
     seen = []
     while last not in seen:
         assert select.select([receiver], [], [], 10)[0], "the last frame has not arrived"
         seen.append(os.read(receiver, 2000))
-    return {name for name, frame in FRAMES.items() if frame in seen}
+    return {name for name, frame in frames.items() if frame in seen}
 
 
-def bind(connection, *addresses: str):
+def bind(connection, *addresses: str, gateways: tuple[str, ...] = (), seed_version: int = 4):
     owner = f"<owner><name>web</name><uuid>{UUID}</uuid></owner>"
     binding = ET.fromstring(f"<filterbinding>{owner}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
-    put_filter(binding, Interface(mac=MAC, addresses=addresses, floating=(FLOATING,), filtered=True))
+    floating = (FLOATING,) if f"{OWN}/24" in addresses else ()
+    interface = Interface(mac=MAC, addresses=addresses, gateways=gateways, floating=floating, filtered=True)
+    put_filter(binding, interface, seed_version)
     return connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
 
 
@@ -107,6 +109,28 @@ def test_only_frames_from_own_addresses_pass(host, request):
     binding.delete()
     bind(connection, f"{OWN}/24", f"{OWN_V6}/64")
     assert arriving(*taps) == PASSING.keys() | PASSING_WITH_IPV6.keys()
+
+
+def test_guest_of_version_5_gets_no_offer_of_an_address_that_would_not_pass(host, request):
+    pid, connection, driver = host
+    guest, peer = in_network_of(pid, lambda: [open_tap(name, "br0") for name in ("guest", "peer")])
+    request.addfinalizer(lambda: [os.close(tap) for tap in (guest, peer)])
+    assert Feature.PORTABLE_SEED in driver.abilities().features
+    offers = {"SLAAC": icmpv6(OTHER_MAC, "fe80::1", 134), "DHCP": udp(OTHER_MAC, "192.0.2.1", 67, 68)}
+    slaac = {"SLAAC address": udp(MAC, "2001:db8::c00:ff:fe00:1")}
+    both = PASSING.keys() | PASSING_WITH_IPV6.keys()
+    without_ipv4 = {"ARP probe", "DHCP request", "RARP", *PASSING_WITH_IPV6}
+
+    for addresses, gateways, received, sent in (
+        ([f"{OWN}/24"], (), {"DHCP"}, PASSING.keys()),
+        ([f"{OWN_V6}/64"], ("fe80::1",), set(), without_ipv4),
+        ([f"{OWN}/24", f"{OWN_V6}/64"], ("fe80::1",), {"DHCP"}, both),
+        ([f"{OWN}/24", f"{OWN_V6}/64"], (), {"SLAAC", "DHCP"}, both | slaac.keys()),
+    ):
+        binding = bind(connection, *addresses, gateways=gateways, seed_version=5)
+        assert arriving(peer, guest, offers) == received
+        assert arriving(guest, peer, FRAMES | slaac) == sent
+        binding.delete()
 
 
 def test_filter_follows_the_record_while_the_guest_runs_and_across_a_start(host, monkeypatch):

@@ -13,7 +13,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.sysfs.pci import read_bus
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 SECOND_DISK = {"0000:04:00.0": "0000:00:02.0/00.0"}
 

@@ -13,10 +13,11 @@ from fleet.model.units import GIB, MIB
 from fleet.storage.markers import Markers
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.obstacles import obstacle_to_removal
 from fleet.storage.stale_copy import delete_stale_copies
 from tests.servers import wait_until
-from tests.support.ceph import Ceph
-from tests.support.rbd_images import OTHER, images_in, opened, volumes_of
+from tests.support.storage.ceph import Ceph
+from tests.support.storage.rbd_images import GUEST, OTHER, images_in, opened, volumes_of
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("ceph_commands")]
 
@@ -129,13 +130,16 @@ def test_delete_removes_what_forks_have_left_and_nothing_of_an_operator(
     ceph.run("rbd", "snap", "create", snapshot)
     ceph.run("rbd", "clone", "--rbd-default-clone-format", "2", snapshot, foreign_clone)
 
-    for operators_removal in (("snap", "rm", snapshot), ("rm", foreign_clone)):
-        with pytest.raises(OSError, match="snapshots") as caught:
-            source.delete_all()
-        assert caught.value.errno == errno.ENOTEMPTY
-        ceph.run("rbd", *operators_removal)
     source.delete_all()
 
+    [kept] = [name for name in images.names() if name.startswith(f"{GUEST}.aside.undeletable-")]
+    assert images.snapshots(kept) == ["fork.mine"]
+    assert "has the snapshot fork.mine" in obstacle_to_removal(images, kept)
+    ceph.run("rbd", "snap", "rm", f"{images.location(kept)}@fork.mine")
+    assert "has a clone" in obstacle_to_removal(images, kept)
+    ceph.run("rbd", "rm", foreign_clone)
+    assert obstacle_to_removal(images, kept) is None
+    images.remove(kept)
     assert fork.copy_tags() == ["captured"]
     fork.discard_copy("captured")
     assert images.names() == []

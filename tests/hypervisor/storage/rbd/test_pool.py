@@ -17,10 +17,11 @@ from fleet.model.units import GIB
 from fleet.storage.pool import NotMarked
 from fleet.storage.pools import Pools
 from fleet.storage.rbd import pool as rbd_pool
+from fleet.storage.rbd import probe
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.libvirt_node import NODE, joined_node, libvirt_node
 from tests.servers import wait_until
-from tests.support.ceph import running_ceph
+from tests.support.storage.ceph import running_ceph
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("ceph_commands")]
 
@@ -47,6 +48,7 @@ def assert_refused(pool, cause):
 
 def test_invalid_settings_name_their_cause_and_change_nothing(ceph, open_pool, tmp_path):
     reader = ceph.new_key("reader", mon="profile rbd", osd="profile rbd-read-only pool=vms")
+    outsider = ceph.new_key("outsider", mon="profile rbd")
     damaged = tmp_path / "damaged.key"
     damaged.write_text(ceph.key_file.read_text()[:21])
     open_pool = partial(open_pool, CEPH_FLEET_ID="invalid1")
@@ -56,6 +58,7 @@ def test_invalid_settings_name_their_cause_and_change_nothing(ceph, open_pool, t
         assert_refused(open_pool(CEPH_KEY_FILE=damaged), f"the key in {damaged}"),
         assert_refused(open_pool(CEPH_KEY_FILE=tmp_path / "none"), "none is missing"),
         assert_refused(open_pool(CEPH_USER="reader", CEPH_KEY_FILE=reader), "client.reader lacks the capabilities"),
+        assert_refused(open_pool(CEPH_USER="outsider", CEPH_KEY_FILE=outsider), "outsider lacks the capabilities"),
         assert_refused(open_pool("absent"), "Ceph has no pool absent"),
     ]
 
@@ -75,6 +78,12 @@ def test_unreachable_monitors_are_named(open_pool, tmp_path, monkeypatch):
     assert f"the monitors of {config} do not answer" in cause
     with pytest.raises(StorageOffline, match="the monitors"):
         open_pool(CEPH_CONFIG_FILE=config).require_online()
+
+
+@pytest.mark.soak
+def test_silent_osd_does_not_pass_for_a_refusal(ceph, open_pool):
+    with ceph.frozen("osd"):
+        assert "Ceph does not answer from its OSDs" in open_pool().probe().offline
 
 
 def test_node_with_disks_refuses_another_fleet_id_until_it_is_marked_again(open_pool):
@@ -115,6 +124,69 @@ def test_quota_limits_the_space_and_a_full_pool_allows_a_purge(ceph, ceph_pool, 
 
     assert not sampler.probe().is_full
     worker.require_unstalled()
+
+
+def test_separate_data_pool_is_probed_and_measured(ceph, ceph_pool, open_pool, monkeypatch):
+    monkeypatch.setattr(probe, "MAP_SECONDS", 0)
+    pool = open_pool(ceph_pool)
+    data_pool = ceph.new_pool(granted=False)
+    ceph.set_quota(data_pool, 5 * GIB)
+    assert not pool.probe().offline
+
+    ceph.set_data_pool(ceph_pool, "absent")
+    assert_refused(pool, "Ceph has no pool absent, which rbd_default_data_pool names")
+    ceph.set_data_pool(ceph_pool, data_pool)
+    denial = assert_refused(pool, f"lacks the capabilities for the data pool {data_pool}")
+    assert f"osd 'profile rbd pool={ceph_pool}, profile rbd pool={data_pool}'" in denial.remedy
+
+    ceph.grant(data_pool)
+    assert not pool.probe().offline
+    assert pool.probe().has_data_pool
+    assert pool.space().total_bytes == 5 * GIB
+    guest = pool.volumes(str(uuid4()))
+    assert f"data_pool: {data_pool}" in ceph.run("rbd", "info", guest.create("data", 1).location)
+    with ceph.full(data_pool):
+        assert pool.probe().is_full
+        guest.delete_all()
+    assert not pool.probe().is_full
+
+
+def test_probe_reports_only_the_mirrored_disks_of_this_fleet(ceph, ceph_pool, open_pool):
+    def probed():
+        sample = open_pool(ceph_pool).probe()
+        assert (sample.offline, sample.has_data_pool) == ("", False)
+        return sample.has_mirrored_disks
+
+    disk = open_pool(ceph_pool).volumes(str(uuid4())).create("data", 1).location
+    foreign = f"{ceph_pool}/fleet-another1.{uuid4()}.disk"
+    assert not probed()
+
+    ceph.run("rbd", "mirror", "pool", "enable", ceph_pool, "image")
+    ceph.run("rbd", "create", "--size", "8M", foreign)
+    ceph.run("rbd", "mirror", "image", "enable", foreign, "snapshot")
+    assert not probed()
+
+    ceph.run("rbd", "mirror", "image", "enable", disk, "snapshot")
+    assert probed()
+
+    ceph.run("rbd", "mirror", "image", "disable", disk)
+    assert not probed()
+
+
+@pytest.mark.soak
+def test_nearly_full_pool_stays_online(ceph, ceph_pool, open_pool, monkeypatch):
+    monkeypatch.setattr(probe, "MAP_SECONDS", 0)
+    pool = open_pool(ceph_pool)
+    assert not pool.probe().is_nearly_full
+
+    with ceph.nearly_full(ceph_pool):
+        assert pool.probe().is_nearly_full
+        pool.require_unstalled()
+        written, warning = pool.check(None, has_libvirt=True)
+        assert (written.verdict, warning.verdict) == (Verdict.OK, Verdict.WARNING)
+        assert "is nearly full" in warning.found
+
+    assert not pool.probe().is_nearly_full
 
 
 def test_check_lets_qemu_connect(ceph, ceph_host, open_pool):

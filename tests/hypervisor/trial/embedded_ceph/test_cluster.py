@@ -12,7 +12,7 @@ from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.trial.embedded_ceph.cluster import EmbeddedCeph
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
-from tests.support.ceph import Ceph
+from tests.support.storage.ceph import Ceph
 
 pytestmark = pytest.mark.system
 

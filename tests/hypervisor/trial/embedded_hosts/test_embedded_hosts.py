@@ -163,7 +163,7 @@ def test_tiny_applies_fixed_addresses_to_the_interface_with_their_mac(
         "eth1 inet 198.51.100.7/24",
         "eth1 inet6 2001:db8::7/64",
         "default via 203.0.113.1 dev eth1 metric 100",
-        "default via 2001:db8::1 dev eth1 metric 100",
+        "default via 2001:db8::1 dev eth1 metric 1024",
         "default via 10.0.2.2 dev eth0 metric 200",
         "nameserver 198.51.100.53",
         "search a.example b.example",

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from fleet.api.routers import namespaces
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api.api_client import admin_on_sqlite
 
 
 def test_204_has_no_content_type(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,18 +14,18 @@ import pytest
 from fastapi.routing import APIRoute
 
 from fleet import bootstrap
-from fleet.api import overload, problems, quotas
+from fleet.api import overload, problems, throttles
 from fleet.api.shakenfist import deletes, errors, instances, lists, waiting
 from fleet.api.shakenfist.routes import router
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import namespaces
+from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.services.access.authentication import Caller, hashed
-from fleet.services.operations import node_queries
-from tests.e2e.served import METRICS
-from tests.support.api_client import ADMIN, client_for
-from tests.support.fleet_setup import execute
-from tests.support.quick_schema import migrate_quickly
+from fleet.services.operations.node import node_queries
+from tests.support.api.api_client import ADMIN, client_for
+from tests.support.api.served import METRICS
+from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.fleet_setup import execute
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 USER_DATA = base64.encodebytes(b"#cloud-config\npassword: hunter2\n" + b"# filler\n" * 9).decode()  # with line breaks
@@ -323,7 +323,7 @@ def test_chosen_secret_opens_only_its_namespace_and_only_until_it_is_replaced(ap
 
     assert api.client.get(KEYS, headers=token).status_code == 401
     assert api.login(SECRET).status_code == 401
-    [stored] = namespaces.credentials(api.db, "one", "ci")
+    [stored] = namespace_keys.credentials(api.db, "one", "ci")
     assert (stored.key_hash[:10], stored.selector) == ("$argon2id$", "")
     generated = api.ok("POST", "/auth/namespaces/one/keys/ci/rotate", {"grace_seconds": 3600})["key"]
     assert [api.login(key).status_code for key in (f"{SECRET} anew", generated)] == [200, 200]
@@ -340,7 +340,7 @@ def test_chosen_secret_gains_no_rights_and_no_time(api, monkeypatch):
     api.ok("POST", KEYS, {"key_name": "ci", "key": f"{SECRET} too"}, expiring)
     api.ok("PUT", KEYS, {"key_name": "reader", "key": SECRET}, expiring)
 
-    assert [key.expires_at_us for key in namespaces.keys(api.db, "one", 9)] == [ends_at_us] * 2
+    assert [key.expires_at_us for key in namespace_keys.listing(api.db, "one", 9)] == [ends_at_us] * 2
     assert api.ok("POST", "/auth", {"namespace": "one", "key": SECRET})["read_only"]
 
 
@@ -357,7 +357,7 @@ def test_unusable_secret_is_refused_and_not_repeated(api, monkeypatch):
     assert "already has a key named ci" in api.refused(409, "POST", KEYS, {"key_name": "ci", "key": "x" * 16})
     in_file = {"key_name": "admin-file.host", "key": SECRET}
     assert "ADMIN_KEY_FILE" in api.refused(409, "PUT", "/sf/auth/namespaces/system/keys", in_file)
-    namespaces.replace_key(api.db, "system", "admin-file.host", hashed(SECRET))
+    namespace_keys.replace_key(api.db, "system", "admin-file.host", hashed(SECRET))
     twin = {"key_name": "twin", "key": SECRET}
     assert "key admin-file.host has this secret" in api.refused(409, "POST", "/sf/auth/namespaces/system/keys", twin)
 
@@ -393,7 +393,7 @@ def test_list_is_whole_or_refused(api, monkeypatch):
         assert "has no pages; use `fleet " in api.refused(409, "GET", path, body)
     monkeypatch.setattr(lists, "BYTES_MAX", 100)
     api.refused(409, "GET", "/sf/instances")
-    monkeypatch.setattr(quotas, "EXPLAIN_BURST_SECONDS", -1.0)
+    monkeypatch.setattr(throttles, "EXPLAIN_BURST_SECONDS", -1.0)
     assert "too many whole lists" in api.refused(409, "GET", "/sf/nodes")
 
 

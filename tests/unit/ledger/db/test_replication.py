@@ -36,6 +36,9 @@ DETACHED = Replica(applies=True, receives_and_applies=False)
         ([OF_THREE, READ_ONLY, READ_ONLY], "a"),
         ([OWN_CLUSTER, OF_TWO, OF_TWO], "bc"),
         ([None, *[replace(OF_THREE, cluster_size=4)] * 4], ""),
+        ([None, None, *[OF_THREE] * 3], ""),
+        ([None, None, *[replace(OF_THREE, has_floor=True)] * 3], "cde"),
+        ([replace(OF_THREE, has_floor=True)] * 3, ""),
     ],
 )
 def test_hosts_that_the_database_needs(servers, needed):

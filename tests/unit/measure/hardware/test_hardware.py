@@ -26,8 +26,8 @@ from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, PagePool, P
 from fleet.model.load import NodeUse
 from fleet.model.sample import HUGE_PAGES_MB
 from fleet.sysfs.topology import read_pages
-from tests.support.recorded_machine import RESERVED, RecordedMachine
-from tests.support.sysfs_tree import SysfsTree
+from tests.support.hosts.recorded_machine import RESERVED, RecordedMachine
+from tests.support.hosts.sysfs_tree import SysfsTree
 
 GUEST = Domain(uuid="u", name="g", state=DomainState.RUNNING, vcpus=2, memory_mb=64, disk_gb=1, owned=True)
 PAGED = replace(GUEST, hardware=Assignment(cell=0, page_size_mb=2))

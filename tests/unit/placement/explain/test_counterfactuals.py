@@ -156,6 +156,17 @@ def test_smallest_blocking_rule_is_named_by_path() -> None:
     assert "Set AFFINITY_MATCHING to preferred for the whole cluster: then 2 nodes fit, such as n1." in found
 
 
+@pytest.mark.parametrize("reason", ["migrate", "evacuate"])
+def test_move_is_no_reason_to_weaken_the_rules_of_the_cluster(reason: str) -> None:
+    instances = [{"uuid": "i1", "node": "n1", **DB}, {"uuid": "i2", "node": "n2", **DB}]
+    nodes = [a_node(name="n1"), a_node(name="n2")]
+
+    found = remedy_texts(*nodes, instances=instances, reason=reason, instance="i1", placement_rules=[NO_DB])
+
+    assert any("name n2 as the destination" in remedy for remedy in found)
+    assert not any("whole cluster" in remedy for remedy in found)
+
+
 def test_rule_within_missing_label_names_unlabelled_nodes() -> None:
     nodes = [a_node(name=f"n{number}") for number in range(1, 6)]
 

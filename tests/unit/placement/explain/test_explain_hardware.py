@@ -10,7 +10,7 @@ from fleet.placement.formats import record
 from fleet.placement.pipeline import decide
 from fleet.services.scheduling import redaction
 from tests.documents import a_node
-from tests.support.cell_offers import cell, supplies_of
+from tests.support.placement.cell_offers import cell, supplies_of
 from tests.unit.placement.decisions import request_of, view_of
 
 NVME = {"custom_resources": {"nvme": 1}}

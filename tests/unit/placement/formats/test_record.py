@@ -84,6 +84,7 @@ def test_base_keeps_worker_reports_and_image_locations() -> None:
         a_node(name="n3", **real, blobs_free_gb=30, blobs_reservation_gb=0.5),
         a_node(name="n4", worker=True),
         a_node(name="n5", storage="nfs", storage_offline="storage nfs at /mnt does not answer"),
+        a_node(name="n6", nearly_full_pools=["vms"], offline_pools={"bulk": "it is not mounted"}),
     )
 
     again = decode(encode_base(view))

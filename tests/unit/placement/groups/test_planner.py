@@ -12,7 +12,7 @@ from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.groups.planner import LATE, Group, plan_group
 from fleet.placement.groups.shared_room import SharedRoom
 from tests.documents import a_document, a_node, a_request
-from tests.support.sizes import sized
+from tests.support.scale.sizes import sized
 
 EMPTY = {"used_cpus": 0, "cpu_total_instance_vcpus": 0, "used_disk_gb": 0, "used_instances": 0}
 NO_TWIN = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}

@@ -4,8 +4,8 @@ import pytest
 
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
 from fleet.placement.moves.loss import failure_domains, foresee
-from tests.support.move_planning import World, request_for
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, request_for
+from tests.support.placement.surviving import destinations_of
 
 
 def world_of(nodes, *requests):

@@ -4,9 +4,9 @@ from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.make_room import plan_room
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.moves.restarts import plan_restarts
-from tests.support.cell_offers import cell, supplies_of
-from tests.support.move_planning import World, request_for
-from tests.support.surviving import destinations_of
+from tests.support.placement.cell_offers import cell, supplies_of
+from tests.support.placement.move_planning import World, request_for
+from tests.support.placement.surviving import destinations_of
 
 
 def dedicated(cpus, memory_mb=1024):

@@ -11,9 +11,9 @@ from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.make_room import nodes_to_hold, plan_room, possible_targets
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
-from tests.support.move_planning import World, disks, pools, random_disks, random_pools, request_for
-from tests.support.sizes import sized
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, disks, pools, random_disks, random_pools, request_for
+from tests.support.placement.surviving import destinations_of
+from tests.support.scale.sizes import sized
 
 LOCAL = ""
 

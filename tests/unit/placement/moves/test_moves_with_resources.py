@@ -3,8 +3,8 @@
 from fleet.model.supply import Supply
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
-from tests.support.move_planning import World, request_for
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, request_for
+from tests.support.placement.surviving import destinations_of
 
 LICENSED = request_for(4, 4096, custom_resources={"licence": 1})
 

@@ -8,7 +8,7 @@ from fleet.model.load import GuestLoad, NodeLoad
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.moves.relief import Obstacle, ReliefPlanner, rest_seconds
-from tests.support.move_planning import World, request_for
+from tests.support.placement.move_planning import World, request_for
 
 
 class Measured:

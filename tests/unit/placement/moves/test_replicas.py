@@ -1,8 +1,8 @@
 import pytest
 
 from fleet.placement.moves.replicas import would_wait
-from tests.support.move_planning import World, request_for
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, request_for
+from tests.support.placement.surviving import destinations_of
 
 
 def guest(role, *avoided, cpus=1, needs=(), **scope):

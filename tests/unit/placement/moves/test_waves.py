@@ -15,10 +15,10 @@ from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.moves.waves import Waves
-from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
-from tests.support.rule_setup import apart
-from tests.support.sizes import sized
-from tests.support.surviving import destinations_of
+from tests.support.placement.move_planning import World, pools, random_disks, random_pools, request_for
+from tests.support.placement.surviving import destinations_of
+from tests.support.scale.sizes import sized
+from tests.support.services.rule_setup import apart
 
 
 def fleet_of(nodes: int, guests: int, survive: str = "none") -> World:

@@ -11,7 +11,7 @@ from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_document, a_node
-from tests.support.stage_order import PROMISED
+from tests.support.placement.stage_order import PROMISED
 from tests.unit.placement.decisions import request_of
 
 CASES = [

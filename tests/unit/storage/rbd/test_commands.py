@@ -49,3 +49,26 @@ def test_missing_program_is_no_missing_image(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="install ceph-common") as caught:
         Ceph(config_file=os.devnull, user="fleet", key_file=os.devnull).run(str(tmp_path / "rbd"))
     assert caught.value.errno == errno.ENOTCONN
+
+
+def answer_to(output: str, folder: Path):
+    program = folder / "ceph"
+    program.write_text(f"#!/bin/sh\ncat <<'END'\n{output}\nEND\n")
+    program.chmod(0o755)
+    return Ceph(config_file=os.devnull, user="fleet", key_file=os.devnull).json(str(program), "osd", "dump")
+
+
+def test_figure_that_is_no_number_is_unknown_and_names_stay(tmp_path: Path) -> None:
+    output = r'{"inf":inf,"scores":[-inf, nan,-nan,1.5],"pool_name":"a\":inf,\\","next":"nan"}'
+
+    assert answer_to(output, tmp_path) == {
+        "inf": None,
+        "scores": [None, None, None, 1.5],
+        "pool_name": 'a":inf,\\',
+        "next": "nan",
+    }
+
+
+def test_other_bare_word_is_no_json(tmp_path: Path) -> None:
+    with pytest.raises(OSError, match="the answer is no JSON"):
+        answer_to('{"score":infinite}', tmp_path)

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.model.driver_errors import HypervisorError
 from fleet.storage.rbd import entries
+from fleet.storage.rbd.images import ImageInfo
 
 GUEST = "11111111-1111-1111-1111-111111111111"
 DISKS = {f"{GUEST}.disk": 1, f"{GUEST}.data.logs": 2}
@@ -17,6 +18,7 @@ class Images:
     def __init__(self):
         self.written = dict(DISKS)
         self.clients = []
+        self.group = None
         self.after_rename = lambda name: None
 
     def names(self, *, anew):
@@ -36,6 +38,12 @@ class Images:
     def watchers(self, name):
         return self.clients
 
+    def info(self, name):
+        return ImageInfo(id=name, size_bytes=4096, parent=None, snapshot_count=0, group=self.group, is_migrating=False)
+
+    def locks(self, name):
+        return []
+
     def rename(self, name, new_name):
         assert new_name not in self.written
         self.written[new_name] = self.written.pop(name)
@@ -44,6 +52,18 @@ class Images:
 
 def withdraw(images, entry):
     return entries.withdraw(images, entry.name, entry.footprint.stamp, str(entry.id_in("vms")), is_full=False)
+
+
+def test_entry_stays_whole_if_ceph_would_refuse_its_removal():
+    images = Images()
+    images.group = "vms/nightly"
+    entry = entries.measure(images, GUEST)
+
+    with pytest.raises(HypervisorError, match="in the RBD group vms/nightly"):
+        withdraw(images, entry)
+
+    assert "rbd group image rm" in entry.obstacle
+    assert images.written == DISKS
 
 
 @pytest.mark.parametrize("rival", ["marker", "write", "client"])

@@ -16,7 +16,7 @@ from fleet.storage.rbd import space
 from fleet.storage.rbd.commands import Ceph
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.probe import Probe
-from tests.support.rbd_images import FakeCeph, volumes_of
+from tests.support.storage.rbd_images import FakeCeph, volumes_of
 
 DENIED = OSError(errno.EPERM, "denied")
 
@@ -69,6 +69,7 @@ def test_census_evicts_unused_bases_sooner_in_a_full_pool(pool, monkeypatch, fre
 )
 def test_only_a_key_that_cannot_break_locks_fails(pool, monkeypatch, answers, verdict):
     monkeypatch.setattr(Probe, "run", lambda _probe: PoolSample())
+    monkeypatch.setattr(rbd_pool, "check_trash", lambda *_: ())
     monkeypatch.setattr(Ceph, "run", Mock(side_effect=answers * 2))
 
     assert list(pool.check(None, has_libvirt=True))[-1].verdict is verdict

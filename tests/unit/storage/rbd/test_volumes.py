@@ -18,7 +18,7 @@ from fleet.storage.pool import ImageMissing
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.volumes import RbdVolumes
 from fleet.storage.swap import DiskSwap, Intent, swaps_in
-from tests.support.rbd_images import GUEST, OTHER, FakeCeph, Killed, volumes_of
+from tests.support.storage.rbd_images import GUEST, OTHER, FakeCeph, Killed, volumes_of
 
 WRITES_MAX = 100
 

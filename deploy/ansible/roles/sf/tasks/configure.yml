@@ -25,6 +25,10 @@
   ansible.builtin.include_tasks: fence.yml
   when: "'control' in group_names and (sf_fence_file != '' or '/etc/sf/fence.json' in sf_found.stdout_lines)"
 
+- name: Set up notifications
+  ansible.builtin.include_tasks: notify.yml
+  when: "'control' in group_names and (sf_notify | length > 0 or '/etc/sf/notify' in sf_found.stdout_lines)"
+
 - name: Connect to Ceph
   ansible.builtin.include_tasks: ceph_configure.yml
   when: sf_has_ceph

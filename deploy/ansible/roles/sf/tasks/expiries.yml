@@ -1,4 +1,10 @@
 ---
+# A warning about an overdue switch would otherwise last until the timer's next run. A failure shows in that warning.
+- name: Let the timer's service note that the new certificates are loaded  # noqa: command-instead-of-module
+  ansible.builtin.command: systemctl start --no-block sf-certificates.service
+  changed_when: false
+  when: sf_tls_has_timer is defined
+
 # Only the folders that site.yml renews: what remains of a host's former job must not raise an alert.
 - name: Read when the host's certificates expire
   ansible.builtin.command:

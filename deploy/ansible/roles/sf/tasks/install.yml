@@ -132,6 +132,18 @@
   ansible.builtin.import_tasks: open_disks.yml
   when: sf_has_libvirt and sf_shares_storage
 
+# The daemons count the security updates in apt's lists, which Debian does not refresh by default.
+- name: Let apt's own timer refresh the package lists daily
+  ansible.builtin.copy:
+    content: |
+      // Written by fleet's rollout. It installs nothing. A file with a later name overrides it.
+      APT::Periodic::Update-Package-Lists "1";
+    dest: /etc/apt/apt.conf.d/10sf-refresh-lists
+    owner: root
+    group: root
+    mode: "0644"
+  when: ansible_facts.pkg_mgr | default('apt') == 'apt'
+
 - name: Clean up after libvirt
   ansible.builtin.import_tasks: tidy_libvirt.yml
   when: sf_has_libvirt

@@ -15,7 +15,7 @@
 - name: Look at the installation
   ansible.builtin.shell: |
     ls -d /etc/sf/config /etc/sf/tls/ca.pem /etc/pki/libvirt/ca.pem /etc/pki/qemu/ca.pem /opt/sf/sf-deploy
-    ls /etc/sf/fence.json /etc/mysql/galera/ca.pem
+    ls /etc/sf/fence.json /etc/sf/notify /etc/mysql/galera/ca.pem
     ls /opt/sf/venv/lib/*/site-packages/fleet/ledger/migrations/versions
     sed 's/^/ceph-id=/' /etc/sf/ceph.id
     test -e /etc/sf/hardware.json -o -e /var/lib/sf-hardware/record.json && echo hardware
@@ -26,7 +26,7 @@
     test -e /usr/share/nodejs/xterm/lib/xterm.js && echo xterm
     test -e /etc/systemd/system/keepalived-fleet.service && echo keepalived
     test -e /etc/systemd/system/sf-vlans.service && echo vlans
-    grep -qs ^NODE_NETWORKS= /etc/sf/config && echo networks
+    grep -s ^NODE_NETWORKS= /etc/sf/config && echo networks
     grep -qs "^NODE_NETWORKS='default=user[,']" /etc/sf/config && echo user-network
     python3 -c 'import ensurepip, venv' && echo venv
   register: sf_found
@@ -41,6 +41,14 @@
     fail_msg: "{{ sf_faults | join('\n') }}"
   vars:
     sf_faults: "{{ sf_found.stdout_lines | sf_preflight_faults(new_ca=sf_tls_new_ca | default(false) | bool) }}"
+
+- name: Check new second names of bridges
+  ansible.builtin.include_tasks: check_second_names.yml
+  vars:
+    sf_name_pairs: "{{ sf_node_networks | sf_plain | sf_new_second_names(sf_found.stdout_lines) }}"
+  when:
+    - "'hypervisors' in group_names and sf_manage_services | bool and sf_control_host != 'none'"
+    - sf_name_pairs | length > 0
 
 - name: Check the floating address
   ansible.builtin.import_role:

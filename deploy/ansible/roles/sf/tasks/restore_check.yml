@@ -32,9 +32,7 @@
 - name: Ask for confirmation
   ansible.builtin.pause:
     prompt: |-
-      This replaces the ledger with {{ sf_backup_checked.stdout }}. Confirm that
-      - users are blocked from the API, and
-      - every node that was evacuated since then is off.
+      This replaces the ledger with {{ sf_backup_checked.stdout }}. Confirm that users are blocked from the API.
       Type yes to continue
   register: sf_restore_answer
   when: not sf_restore_confirmed | bool
@@ -43,6 +41,5 @@
   ansible.builtin.assert:
     that: sf_restore_confirmed | bool or sf_restore_answer.user_input == 'yes'
     fail_msg: >-
-      nothing was changed. Block the users, and switch off the nodes that were evacuated since the backup.
-      Then answer yes, or add -e sf_restore_confirmed=true
+      nothing was changed. Block the users. Then answer yes, or add -e sf_restore_confirmed=true
     quiet: true

@@ -140,11 +140,14 @@ sf_keys:
   - {key: XTERM_PATH, kind: path, group: control}
   - {key: AUTH_SECRET, kind: secret, secret: true, group: control}
   - {key: METRICS_TOKEN, kind: secret, secret: true, group: control}
+  - {key: METRICS_GUESTS_MAX, kind: whole, minimum: 0, maximum: 10000, group: control}
   - {key: SNAPSHOTS_PATH, kind: folder, group: control}
   - {key: SNAPSHOTS_RESERVATION_GB, kind: number, minimum: 0, maximum: 1000000, group: control}
   - {key: ADMIN_KEY_FILE, kind: text, group: control}
   - {key: SPAWN_COMMAND, kind: text, group: control}
   - {key: FENCE_FILE, kind: path, group: control}
+  - {key: NOTIFY_FILE, kind: path, group: control}
+  - {key: NOTIFY_HEARTBEAT_URL, kind: text, secret: true, group: control}
   - {key: CEPH_BLOCKLIST_USER, kind: text, group: control}
   - {key: CEPH_BLOCKLIST_KEY_FILE, kind: path, group: control}
 

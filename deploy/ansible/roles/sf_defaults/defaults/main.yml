@@ -88,6 +88,10 @@ sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_f
 # What the agents need on the control hosts.
 sf_fence_packages: [fence-agents, ipmitool, snmp]
 
+# Apprise URLs, each optionally after its least severity, see docs/operator/notifications.md; written to /etc/sf/notify.
+sf_notify: []
+sf_notify_file: "{{ '/etc/sf/notify' if 'control' in group_names and sf_notify | length > 0 else '' }}"
+
 # A free IP address that keepalived keeps on a control host whose API is ready, see docs/operator/network.md.
 sf_api_address: ""
 # Its VRRP id, from 1 to 255. No other VRRP instance on that network may have it.

@@ -81,7 +81,22 @@ def galera_newest(positions: Mapping[str, str]) -> str:
     return max(numbers, key=lambda host: numbers[host])
 
 
+def galera_rivals(records: Sequence[str], voters: Sequence[str], *, harmless: Sequence[str]) -> list[str]:
+    """Return the members that a forced start leaves out, if they are enough to vote for a cluster of their own.
+
+    `records` has the lines of the survivors' files floor, voters and awaited. They count before the inventory's
+    `voters`, because an edit of the inventory does not reach a host that is off.
+    """
+    floors = [int(line) for line in records if line.isdigit() and int(line) > 0]
+    if not floors and not voters:
+        return []
+    floor = min(floors, default=len(voters) // 2 + 1)
+    members = {line.rpartition(":")[0] for line in [*records, *voters] if ":" in line}
+    left_out = sorted(members.difference(harmless))
+    return left_out if len(left_out) >= floor else []
+
+
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (mode_faults, galera_flaws, galera_faults, galera_is_new, galera_newest)
+        functions = (mode_faults, galera_flaws, galera_faults, galera_is_new, galera_newest, galera_rivals)
         return {f"sf_{function.__name__}": function for function in functions}

@@ -24,6 +24,7 @@ from fleet.model.config_value import ConfigError, format_value
 from fleet.model.device_file import parse_device_file
 from fleet.model.fence_devices import SERVERS, parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.notify_lines import parse_lines
 from fleet.model.page_reservation import parse_reservation
 from fleet.model.pool_setting import PoolLocation, RbdLocation, overlap_with_default, parse_pools
 from fleet.model.spelling import suggestion
@@ -112,6 +113,7 @@ def host_faults(context: Context, given: Sequence[str]) -> list[str]:
         *_gpu_faults(variables["sf_gpu_inventory"]),
         *_hardware_faults(variables),
         *_pool_faults(variables),
+        *_notify_faults(variables),
         *(_refusal(name, variables[name], "a list") for name in LISTS if not isinstance(variables[name], Sequence)),
         *_cluster_faults(variables["sf_cluster_config"], _listed(variables["sf_own_strategies"])),
         *_file_faults(variables),
@@ -370,6 +372,22 @@ def _pool_faults(variables: Variables) -> Iterator[str]:
             continue
         if closed := SANDBOXED.match(location.path):
             yield f"sf_node_storage_pools has {name} in {closed[0]}, where the daemons cannot write; mount it in /srv"
+
+
+def _notify_faults(variables: Variables) -> Iterator[str]:
+    """Check the form. Each control host lets Apprise check the URLs once it has the release."""
+    if "control" not in variables["group_names"]:
+        return
+    entries = variables["sf_notify"]
+    if not isinstance(entries, list):
+        yield "sf_notify is not a list of URLs, or refers to a variable that is not defined"
+        return
+    for number, entry in enumerate(entries, start=1):
+        if not isinstance(entry, str) or len(entry.strip().splitlines()) != 1:
+            yield f"sf_notify, entry {number}: it is not text on one line, or refers to a variable that is not defined"
+            return
+    for problem in parse_lines(entries)[1]:
+        yield f"sf_notify, entry {problem.line}: {problem.reason}"
 
 
 def _cluster_faults(settings: object, own_strategies: Iterable[str]) -> Iterator[str]:

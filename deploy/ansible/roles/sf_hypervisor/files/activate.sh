@@ -24,15 +24,10 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
-# nftables.service flushes all rules, also NAT and the guests' filters. libvirtd writes them again when it reloads.
-# Before= makes that reload wait for the end of a restart. The file is ready if nftables is installed later.
+# compat(0.4.0): it made nftables.service reload libvirtd, which would now disturb the repair by sf-firewall.
 refill=/etc/systemd/system/nftables.service.d/10-fleet.conf
-if ! grep -qs sf-nat-chains $refill; then
-    {
-        printf '[Unit]\nBefore=libvirtd.service\n[Service]\n'
-        printf '%s=-/usr/local/sbin/sf-nat-chains\n' ExecStartPost ExecReload ExecStopPost
-        printf '%s=-systemctl --no-block try-reload-or-restart libvirtd.service\n' ExecStartPost ExecReload ExecStopPost
-    } | install -Dv -m 0644 /dev/stdin $refill
+if [ -e $refill ]; then
+    rm -v $refill
     systemctl daemon-reload
 fi
 
@@ -76,8 +71,9 @@ if ! sha256sum --check --status $digests || ! systemctl --quiet is-active libvir
     systemctl stop libvirtd.service libvirtd.socket libvirtd-ro.socket libvirtd-admin.socket libvirtd-tls.socket
     systemctl start libvirtd-tls.socket libvirtd.service libvirt-guests.service
     virsh version --daemon
-    sha256sum /etc/libvirt/libvirtd.conf /etc/libvirt/qemu.conf /etc/libvirt/virtlogd.conf \
-        /etc/pki/libvirt/servercert.pem >$digests
+    certificate=/etc/pki/libvirt/servercert.pem
+    [ ! $certificate -ef /etc/pki/libvirt/cert.pem ] || certificate=/etc/pki/libvirt/issued.pem
+    sha256sum /etc/libvirt/libvirtd.conf /etc/libvirt/qemu.conf /etc/libvirt/virtlogd.conf $certificate >$digests
 fi
 
 if "$NAT"; then

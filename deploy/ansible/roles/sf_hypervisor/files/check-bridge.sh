@@ -14,7 +14,7 @@ fi
 # Two ports on one network would form a loop.
 old=$(sed -n 's/.* dev \(.*\) master .*/\1/p' "/etc/systemd/system/sf-bridge-$bridge.service" 2>/dev/null || true)
 if [ -n "$old" ] && [ "$old" != "$port" ] && [ -e "$bridge/brif/$old" ]; then
-    refuse "$bridge still has the port $old; first run: ip link set dev $old nomaster"
+    refuse "$bridge still has the port $old; first run: ip link set dev $bridge alias ''; ip link set dev $old nomaster"
 fi
 [ -n "$port" ] || exit 0
 [ -e "$port" ] || refuse "this host has no interface $port"

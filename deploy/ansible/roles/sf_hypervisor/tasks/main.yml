@@ -22,12 +22,6 @@
     dest: /usr/local/sbin/sf-shutdown-seconds
     mode: "0755"
 
-- name: Install the script that lets NAT return after a flush of the firewall
-  ansible.builtin.copy:
-    src: sf-nat-chains
-    dest: /usr/local/sbin/sf-nat-chains
-    mode: "0755"
-
 - name: Configure libvirt
   ansible.builtin.blockinfile:
     path: "{{ item.key }}"
@@ -63,6 +57,9 @@
 - name: Give each VLAN a bridge
   ansible.builtin.include_tasks: vlans.yml
   when: sf_hypervisor_has_vlans
+
+- name: Look after the firewall, the bridges and the logs
+  ansible.builtin.import_tasks: watchers.yml
 
 - name: Merge identical pages of guests, or stop doing so
   ansible.builtin.import_tasks: ksm.yml

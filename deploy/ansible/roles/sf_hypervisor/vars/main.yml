@@ -5,6 +5,8 @@ sf_hypervisor_base:
   - iproute2
   # For NAT, and for the ebtables of the guests' filter.
   - iptables
+  # For sf-firewall. Unlike the package nftables, it brings no service.
+  - libnftables1
   - libvirt-clients
   - libvirt-daemon-driver-qemu
   - libvirt-daemon-system
@@ -32,7 +34,7 @@ sf_hypervisor_settings:
     min_workers: 40
   /etc/libvirt/qemu.conf: "{{ {'migrate_tls_x509_verify': 1, 'migrate_tls_force': 1} | combine(sf_qemu_conf) }}"
   /etc/libvirt/virtlogd.conf:
-    # A rotated console log would belong to root. fleet limits these logs, and logrotate limits QEMU's.
+    # A rotated console log would belong to root. sf-cut-logs limits the logs instead.
     max_size: 0
   /etc/default/libvirt-guests:
     # Only the ledger knows whether a guest still belongs on this host.

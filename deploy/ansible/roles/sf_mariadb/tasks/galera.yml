@@ -22,14 +22,26 @@
   changed_when: true
   when: inventory_hostname == sf_mariadb_rebuild
 
+- name: Keep a new member from serving in a minority
+  ansible.builtin.command:
+    argv: "{{ [sf_galera_tool, 'view', '--first-floor'] + sf_galera_voters }}"
+  register: sf_galera_floor
+  changed_when: sf_galera_floor.stdout != ''
+  when: sf_galera_voters != []
+
 - name: Join the cluster
   ansible.builtin.import_tasks: galera_join.yml
 
 - name: Stop awaiting the members that have left the inventory
   ansible.builtin.command:
-    argv: "{{ [sf_galera_tool, 'keep'] + sf_galera_hosts | product([3306]) | map('join', ':') | list }}"
+    argv: "{{ [sf_galera_tool, 'keep'] + sf_galera_members }}"
   register: sf_galera_forgotten
   changed_when: sf_galera_forgotten.stdout != ''
+
+# Before the restarts, which the floor of a larger cluster may not allow.
+- name: Apply sf_galera_start_without_one
+  ansible.builtin.import_tasks: galera_floor.yml
+  when: sf_mariadb_in_run == groups.mariadb
 
 - name: Find the members whose settings or certificate have changed
   ansible.builtin.command: "{{ sf_galera_tool }} outdated"
@@ -61,3 +73,6 @@
           source /etc/mysql/fleet-grants.sql
       register: sf_mariadb_applied
       changed_when: sf_mariadb_applied.stdout is search('GRANT|REVOKE')
+
+- name: Run the services that watch the member
+  ansible.builtin.import_tasks: galera_services.yml

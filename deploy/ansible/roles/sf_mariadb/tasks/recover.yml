@@ -1,4 +1,7 @@
 ---
+- name: Leave out no majority that can return
+  ansible.builtin.import_tasks: recover_majority.yml
+
 - name: Stop if a lost member answers
   ansible.builtin.shell: |
     timeout 3 bash -c ': <"/dev/tcp/$0/4567"' {{ sf_addresses[item] | quote }} 2>/dev/null || exit 0
@@ -45,6 +48,11 @@
 - name: Start a cluster, unless one runs
   when: sf_mariadb_hosts.values() | selectattr('in_cluster') | list == []
   block:
+    - name: Let the members serve in a minority, until a majority is back
+      ansible.builtin.command:
+        cmd: "{{ sf_galera_tool }} view --force"
+        removes: "{{ sf_galera_records }}/floor"
+
     - name: Stop the members, and read their last transactions
       ansible.builtin.command: "{{ sf_galera_tool }} position"
       register: sf_galera_position

@@ -20,7 +20,11 @@ sf_patch_tasks: ""
 sf_patch_health_check: ""
 # if_needed or always.
 sf_patch_reboot: if_needed
+# For hosts with OSDs or a monitor: a keyring on the controller, see docs/operator/ceph-on-hosts.md.
+sf_patch_ceph_keyring: ""
 
+# How long a host waits until Ceph can do without it.
+sf_patch_ceph_seconds: 3600
 sf_patch_lock_seconds: 600
 sf_patch_upgrade_seconds: 3600
 # How long the maintenance may make no progress.

@@ -1,5 +1,7 @@
 """Filters with which patch.yml reads the output of `fleet --json maintenance show`."""
 
+import multiprocessing
+import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
@@ -40,12 +42,18 @@ def ends_wait(maintenance: Maintenance, waited_seconds: float, idle_seconds_max:
 
 
 def next_hosts(maintenance: Maintenance, host_of_node: Mapping[str, str], server_hosts: Collection[str]) -> list[str]:
-    """Return the ready hosts to patch together. Each host of the API, MariaDB or Redis goes alone."""
+    """Return the ready hosts to patch together. Each host of the API, MariaDB, Redis or Ceph goes alone."""
     ready = [host_of_node[node] for node in nodes_in(maintenance, "ready") if node in host_of_node]
     return [host for host in ready if host not in server_hosts] or ready[:1]
 
 
+def playbook_pid(_value: object) -> int | None:
+    """Ansible evaluates a task's arguments in a child process."""
+    parent = multiprocessing.parent_process()
+    return parent.pid if parent else os.getpid()
+
+
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (hosts_by_node, labelled, nodes_in, next_step, ends_wait, next_hosts)
+        functions = (hosts_by_node, labelled, nodes_in, next_step, ends_wait, next_hosts, playbook_pid)
         return {f"sf_{function.__name__}": function for function in functions}

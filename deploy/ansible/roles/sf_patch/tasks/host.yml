@@ -17,15 +17,27 @@
     argv: [cp, /proc/sys/kernel/random/boot_id, "{{ sf_patch_note }}"]
     creates: "{{ sf_patch_note }}"
 
-- name: Upgrade the packages
-  ansible.builtin.import_tasks: upgrade.yml
+- name: Upgrade and reboot
+  block:
+    # An upgrade of Ceph or of its container engine can restart the OSDs.
+    - name: Prepare Ceph
+      ansible.builtin.import_tasks: ceph_hold.yml
 
-- name: Run the operator's tasks
-  ansible.builtin.include_tasks: "{{ sf_patch_tasks_file }}"
-  when: sf_patch_tasks != ''
+    - name: Upgrade the packages
+      ansible.builtin.import_tasks: upgrade.yml
 
-- name: Reboot if needed
-  ansible.builtin.import_tasks: reboot.yml
+    - name: Run the operator's tasks
+      ansible.builtin.include_tasks: "{{ sf_patch_tasks_file }}"
+      when: sf_patch_tasks != ''
+
+    - name: Reboot if needed
+      ansible.builtin.import_tasks: reboot.yml
+
+    - name: Wait for Ceph
+      ansible.builtin.import_tasks: ceph_back.yml
+  always:
+    - name: Release Ceph
+      ansible.builtin.import_tasks: ceph_release.yml
 
 - name: Wait for the host's servers
   ansible.builtin.import_tasks: returned.yml

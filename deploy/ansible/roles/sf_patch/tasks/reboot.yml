@@ -24,6 +24,12 @@
       ansible.builtin.debug:
         msg: "{{ sf_patch_reasons.stdout_lines or ['sf_patch_reboot is always'] }}"
 
+    - name: Require that Ceph can still do without the host
+      ansible.builtin.import_tasks: ceph_hold.yml
+
+    - name: Warn of Ceph's servers
+      ansible.builtin.import_tasks: ceph_warn.yml
+
     # The upgrade can take an hour, and can restart this host's servers.
     - name: Require that the other servers can still stand in
       ansible.builtin.import_tasks: stand_in.yml

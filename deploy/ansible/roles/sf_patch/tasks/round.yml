@@ -27,7 +27,7 @@
         sf_patch_step: "{{ sf_patch_maintenance | sf_next_step }}"
         sf_patch_hosts: >-
           {{ sf_patch_maintenance
-          | sf_next_hosts(ansible_play_hosts | sf_hosts_by_node(hostvars), sf_patch_server_hosts) }}
+          | sf_next_hosts(ansible_play_hosts | sf_hosts_by_node(hostvars), sf_patch_lone_hosts) }}
 
     - name: Stop at a maintenance that stalls
       ansible.builtin.fail:

@@ -1,6 +1,9 @@
 ---
 # Runs on all hosts before any guest moves.
 
+- name: Look for Ceph
+  ansible.builtin.import_tasks: ceph_find.yml
+
 - name: Look for upgrades
   ansible.builtin.import_tasks: lists.yml
 

@@ -1,12 +1,11 @@
 # Usage: UNIT ADDRESS PRIMARY. Restarts the unit if it is down or its files have changed.
 #
-# Redis and Sentinel rewrite their main file after a failover, and copy the included settings into it. Those copies
-# would override later changes, so only the lines that describe the topology are kept.
+# sf-redis-config keeps only the topology of the main file at each start. If that is damaged, it takes the seed.
 set -euo pipefail
 unit=$1 address=$2 primary=$3
 settings=/etc/redis/$unit.fleet.conf
 stamp=/etc/sf/deployed/$unit
-digest=$(cat "$settings" /etc/sf/tls/{ca,cert}.pem | sha256sum)
+digest=$(cat "$settings" /etc/sf/tls/{ca,issued}.pem | sha256sum)
 if systemctl is-active --quiet "$unit" && grep -qsxF "$digest" "$stamp"; then
   exit
 fi
@@ -16,20 +15,19 @@ fi
 systemctl stop "$unit"
 if [ "$unit" = redis-sentinel ]; then
   main=/etc/redis/sentinel.conf
-  kept='^sentinel (monitor|myid|[a-z]+-epoch|known-[a-z]+) '
   # A failover needs a majority of the sentinels, whatever this quorum is.
   topology="sentinel monitor fleet $primary 6379 2"
 else
   main=/etc/redis/redis.conf
-  kept='^replicaof '
   topology=$([ "$primary" = "$address" ] || echo "replicaof $primary 6379")
 fi
+printf 'include %s\n%s\n' "$settings" "$topology" | install -o redis -g redis -m 640 /dev/stdin "$main.seed"
 # A single server follows no other, even if it did before.
-if grep -qF "$settings" "$main" && grep -qE "^(masteruser|sentinel) " "$settings"; then
-  topology=$(sed -En "/$kept/p" "$main")
+if ! grep -qF "$settings" "$main" || ! grep -qE "^(masteruser|sentinel) " "$settings"; then
+  install -o redis -g redis -m 640 "$main.seed" "$main"
 fi
-printf 'include %s\n%s\n' "$settings" "$topology" | install -o redis -g redis -m 640 /dev/stdin "$main.new"
-mv "$main.new" "$main"
+sync "$main" "$main.seed" "$settings" /etc/redis
+rm -rf /var/lib/redis/{appendonlydir,dump.rdb}  # compat(0.4.0): its Redis kept these
 systemctl start "$unit"
 install -D -m 600 /etc/redis/admin.password "$stamp.login"
 install -m 600 /dev/stdin "$stamp" <<< "$digest"

@@ -36,6 +36,26 @@
   loop: "{{ sf_redis_units }}"
   diff: false
 
+- name: Install the script that repairs the main file before each start
+  ansible.builtin.copy:
+    src: sf-redis-config
+    dest: /usr/local/sbin/
+    mode: "0755"
+
+- name: Let the units run it
+  ansible.builtin.copy:
+    src: "{{ item }}.service.conf"
+    dest: /etc/systemd/system/{{ item }}.service.d/
+    mode: "0644"
+    directory_mode: "0755"
+  loop: "{{ sf_redis_units }}"
+  register: sf_redis_unit_settings
+
+- name: Load the units' settings  # noqa: no-handler - the restart below needs them
+  ansible.builtin.systemd_service:
+    daemon_reload: true
+  when: sf_redis_unit_settings is changed
+
 - name: Find Redis's primary
   ansible.builtin.shell: |
     if grep -qs '^sentinel monitor fleet ' /etc/redis/sentinel.conf; then

@@ -5,10 +5,13 @@ sf_secrets_dir: "{{ inventory_dir }}/secrets"
 sf_address: "{{ ansible_host | default(inventory_hostname) }}"
 # Further names and addresses for this host's certificates, such as those of a load balancer.
 sf_tls_names: []
+# How long each certificate is valid. More than 730 counts as 730.
 sf_tls_days: 730
-# A run replaces each certificate that expires within this time.
+# Each host gets successors for this long: ten years, and the time of the warning. 0 issues none.
+sf_tls_stock_days: 3700
+# A run replaces each certificate in use that expires within this time, and its successors.
 sf_tls_renew_days: 90
-# true replaces the keys and certificates now.
+# true replaces the keys, the certificates and their successors now.
 sf_tls_renew: false
 # The phase of rotate-secrets.yml: trust (a new authority too), issue (from the new one) or finish (drop the old one).
 sf_tls_rotation: ""

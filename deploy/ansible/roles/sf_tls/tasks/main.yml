@@ -17,7 +17,7 @@
     FOLDER: "{{ sf_tls_target.folder }}"
     CA: "{{ sf_tls_ca }}"
     NAMES: "{{ sf_tls_alt_names }}"
-    RENEW_DAYS: "{{ sf_tls_renew_days | int }}"
+    RENEW_SECONDS: "{{ (sf_tls_renew_days | float * 86400) | int }}"
     RENEW: "{{ (sf_tls_renew | bool or sf_tls_rotation == 'issue') | lower }}"
     NEW_CA: "{{ sf_tls_new_ca | bool | lower }}"
     CHECK: "{{ ansible_check_mode | lower }}"
@@ -25,22 +25,20 @@
   register: sf_tls_request
   changed_when: sf_tls_request.stdout != ''
 
+# In a delegated task, ansible_host and so sf_address would name the controller.
+- name: Note the host's names
+  ansible.builtin.set_fact:
+    sf_tls_signing:
+      - "{{ inventory_hostname[:64] }}"
+      - "{{ sf_tls_alt_names }}"
+      - "{{ sf_tls_seconds | string }}"
+
 - name: Issue the certificate
   when: sf_tls_request.stdout != '' and not ansible_check_mode
   block:
-    # In a delegated task, ansible_host and so sf_address would name the controller.
-    - name: Note the host's names
-      ansible.builtin.set_fact:
-        sf_tls_signing:
-          - "{{ sf_tls_authority }}"
-          - sign
-          - "{{ inventory_hostname[:64] }}"
-          - "{{ sf_tls_alt_names }}"
-          - "{{ sf_tls_days | string }}"
-
     - name: Sign the request on the controller
       ansible.builtin.command:
-        argv: "{{ ['sh', role_path ~ '/files/authority.sh'] + sf_tls_signing }}"
+        argv: "{{ ['sh', role_path ~ '/files/authority.sh', sf_tls_authority, 'sign'] + sf_tls_signing }}"
         stdin: "{{ sf_tls_request.stdout }}"
       delegate_to: localhost
       become: false
@@ -60,3 +58,12 @@
         NAMES: "{{ sf_tls_alt_names }}"
         CERTIFICATE: "{{ sf_tls_signed.stdout }}"
       changed_when: true
+
+- name: Set up the timer that switches to a successor
+  ansible.builtin.include_tasks: timer.yml
+  when: sf_tls_has_timer is not defined
+
+# Each phase of a rotation replaces the certificate, and so discards the stock.
+- name: Issue the successors
+  ansible.builtin.import_tasks: stock.yml
+  when: sf_tls_rotation in ['', 'finish'] and not ansible_check_mode

@@ -2,6 +2,7 @@
 # Another role passes sf_tls_for to get a certificate from a separate authority.
 sf_tls_target: "{{ sf_tls_for | default({'authority': 'ca', 'folder': '/etc/sf/tls', 'group': 'sf-tls'}) }}"
 sf_tls_authority: "{{ sf_secrets_dir | expanduser | realpath }}/{{ sf_tls_target.authority }}"
+sf_tls_seconds: "{{ ([sf_tls_days | float, 730] | min * 86400) | int }}"
 sf_tls_ca: >-
   {{ lookup('ansible.builtin.file', sf_tls_authority ~ '.pem') if (sf_tls_authority ~ '.pem') is file else '' }}
 sf_tls_api_names: >-

@@ -3,6 +3,7 @@
 import io
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -12,18 +13,23 @@ import yaml
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.network_config import has_slots, interface_settings, macs_of
+from fleet.hypervisor.libvirt.boot.network_config import ethernets, has_slots, macs_of, seed_version
 from fleet.hypervisor.libvirt.boot.seed_dates import dated
+from fleet.hypervisor.libvirt.boot.seed_reader import parse_seed
+from fleet.hypervisor.libvirt.boot.vendor_data import vendor_data
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import file_errors, refused
-from fleet.model.interfaces import Interface
+from fleet.model.guest import user_data_digest
+from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
 from fleet.model.progress import Progress, no_progress
+from fleet.storage.files import is_present
 from fleet.storage.home import GuestHome
 from fleet.storage.pool import GuestVolumes
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
+SECTOR_BYTES: Final = 2048
 _yaml: Callable[..., Any] = partial(yaml.safe_dump, sort_keys=False, width=float("inf"), encoding="utf-8")
 
 
@@ -36,7 +42,38 @@ def write_guest_files(
 ) -> GuestFiles:
     """`volumes` are the guest's, by pool. What an earlier attempt has written stays."""
     disks = write_disks(volumes, spec, image, progress)
-    content = seed(
+    with file_errors(f"the disks of {spec.name} cannot be written"):
+        home.create(_seed_of(spec))
+    return GuestFiles(
+        disks=disks,
+        seed=home.seed,
+        console=home.console,
+        kernel=image.kernel,
+        initrd=image.initrd,
+    )
+
+
+def renew_kept_seed(home: GuestHome, spec: DomainSpec) -> None:
+    """Shared storage, or an earlier attempt, may have a seed with other settings than the new domain is to boot with.
+
+    Without a domain, libvirt cannot read that seed for the worker. So the new seed comes from `spec` alone.
+    """
+    lacks_user_data = spec.user_data_sha256 not in {"", user_data_digest(spec.user_data)}  # after a rebuilt ledger
+    if not (spec.starts and has_slots(spec.interfaces)) or lacks_user_data:
+        return
+    with file_errors(f"the cloud-init seed of {spec.name} cannot be written"):
+        if not is_present(home.seed):
+            return
+        wanted = _seed_of(spec)
+        with suppress(PermissionError):  # it belongs to QEMU's user
+            kept = home.seed.read_bytes()
+            if kept == wanted or parse_seed(kept) is None:  # an operator's own seed stays
+                return
+        home.replace_seed(wanted)
+
+
+def _seed_of(spec: DomainSpec) -> bytes:
+    return seed(
         uuid=spec.uuid,
         name=spec.host_name or spec.name,
         ssh_keys=spec.ssh_keys,
@@ -44,16 +81,9 @@ def write_guest_files(
         mac_addresses=macs_of(spec),
         interfaces=spec.interfaces,
         gateway_routes=spec.gateway_routes,
+        portable=seed_version(spec) >= PORTABLE_SEED_VERSION,
+        new_machine_id=spec.new_machine_id,
         utc_offset_seconds=spec.seed_utc_offset_seconds,
-    )
-    with file_errors(f"the disks of {spec.name} cannot be written"):
-        home.create(content)
-    return GuestFiles(
-        disks=disks,
-        seed=home.seed,
-        console=home.console,
-        kernel=image.kernel,
-        initrd=image.initrd,
     )
 
 
@@ -98,6 +128,8 @@ def seed(
     mac_addresses: Sequence[str],
     interfaces: Sequence[Interface] = (),
     gateway_routes: bool = False,
+    portable: bool = True,
+    new_machine_id: bool = False,
     utc_offset_seconds: int | None = 0,
 ) -> bytes:
     """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes.
@@ -110,28 +142,16 @@ def seed(
     files = {
         "meta-data": _yaml(meta),
         "user-data": (user_data or "#cloud-config\n").encode(),
-        # The default user differs between distributions, so the keys also work for root. User data can override this.
-        "vendor-data": b"#cloud-config\ndisable_root: false\n",
+        "vendor-data": vendor_data(network_at_each_boot=has_slots(interfaces), new_machine_id=new_machine_id),
     }
-    names = [f"eth{index}" for index in range(len(mac_addresses))]
-    if has_slots(interfaces):
-        names = [f"eth{interface.slot}" for interface in interfaces]
-        # By default, cloud-init reads `network-config` only once for each instance-id.
-        files["vendor-data"] += b"updates: {network: {when: [boot, boot-new-instance]}}\n"
     if mac_addresses:
         # Without it cloud-init configures one interface, and an image with ifupdown waits 5 min for DHCPv6.
-        ethernets = {
-            names[index]: {
-                "match": {"macaddress": address},
-                "set-name": names[index],  # only netplan finds an interface without it
-                "dhcp4": True,
-                "optional": index > 0,
-            }
-            for index, address in enumerate(mac_addresses)
-        }
-        for index, interface in enumerate(interfaces):
-            ethernets[names[index]] |= interface_settings(interface, index, gateway_routes=gateway_routes)
-        files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
+        devices = ethernets(mac_addresses, interfaces, gateway_routes=gateway_routes, portable=portable)
+        files["network-config"] = _yaml({"version": 2, "ethernets": devices})
+        if portable and has_slots(interfaces):
+            # The record of a running guest can be ahead of its seed, and a migration writes the seed from the record.
+            # A guest that has just read the directory must still get the whole file.
+            files["network-config"] += b"\n" * (-len(files["network-config"]) % SECTOR_BYTES)
     disk = pycdlib.PyCdlib()
     with dated(utc_offset_seconds):
         disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")

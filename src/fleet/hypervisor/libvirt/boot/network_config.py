@@ -1,13 +1,16 @@
 """The MAC addresses of a domain, and the `network-config` of its seed (cloud-init's version 2, which is netplan's)."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.model.interfaces import Interface, version_1_macs
+from fleet.model.address_range import version_of
+from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, version_1_macs
 
 METRIC_STEP: Final = 100  # netplan's metric for routes from DHCP
+GATEWAY6_METRIC: Final = 1024  # the kernel's default
 DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}  # older releases of cloud-init do not know `default`
 NO_GATEWAY: Final = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - nothing listens on it
 
@@ -22,7 +25,10 @@ def seed_version(spec: DomainSpec) -> int:
     if not spec.interfaces:
         return 1
     if has_slots(spec.interfaces):
-        return 4
+        return PORTABLE_SEED_VERSION if spec.portable_seed else 4
+    has_ipv6_gateway = any(6 in map(version_of, interface.gateways) for interface in spec.interfaces)
+    if spec.portable_seed and has_ipv6_gateway:
+        return PORTABLE_SEED_VERSION
     has_routes = any(_host_routes(interface, METRIC_STEP) for interface in spec.interfaces)
     return 3 if spec.gateway_routes and has_routes else 2
 
@@ -31,9 +37,32 @@ def has_slots(interfaces: Sequence[Interface]) -> bool:
     return any(interface.slot is not None for interface in interfaces)
 
 
-def interface_settings(interface: Interface, index: int, *, gateway_routes: bool) -> dict[str, Any]:
-    """Return what the versions from 2 on add for an interface. Earlier interfaces have the preferred routes."""
-    metric = METRIC_STEP * (index + 1)
+def ethernets(
+    macs: Sequence[str], interfaces: Sequence[Interface], *, gateway_routes: bool, portable: bool
+) -> dict[str, dict[str, Any]]:
+    """Return the settings by the name of the device. Earlier interfaces have the preferred routes."""
+    slots = [interface.slot for interface in interfaces] if has_slots(interfaces) else range(len(macs))
+    devices = {}
+    for index, mac in enumerate(macs):
+        name = f"eth{slots[index]}"
+        devices[name] = {
+            "match": {"macaddress": mac},
+            "set-name": name,  # only netplan finds an interface without it
+            "dhcp4": True,
+            "optional": index > 0,
+        }
+        if not interfaces:
+            continue
+        metric = METRIC_STEP * (index + 1)
+        if portable:
+            devices[name] |= _portable_settings(interfaces[index], metric, earlier=interfaces[:index])
+        else:
+            devices[name] |= _settings(interfaces[index], metric, gateway_routes=gateway_routes)
+    return devices
+
+
+def _settings(interface: Interface, metric: int, *, gateway_routes: bool) -> dict[str, Any]:
+    """Return what the versions 2 to 4 add for an interface."""
     own = [ip_interface(address) for address in interface.addresses]
     settings: dict[str, Any] = {}
     if any(address.version == 4 for address in own):
@@ -45,11 +74,7 @@ def interface_settings(interface: Interface, index: int, *, gateway_routes: bool
     if own:
         settings["addresses"] = list(interface.addresses)
     routes = _host_routes(interface, metric) if gateway_routes else []
-    for gateway in interface.gateways:
-        route = {"to": DEFAULT_ROUTES[ip_address(gateway).version], "via": gateway, "metric": metric}
-        if not interface.has_in_subnet(gateway):
-            route["on-link"] = True
-        routes.append(route)
+    routes += [_default_route(interface, gateway, metric) for gateway in interface.gateways]
     if routes:
         settings["routes"] = routes
     if interface.dns:
@@ -57,6 +82,50 @@ def interface_settings(interface: Interface, index: int, *, gateway_routes: bool
     if interface.search:
         settings.setdefault("nameservers", {})["search"] = list(interface.search)
     return settings
+
+
+def _portable_settings(interface: Interface, metric: int, *, earlier: Sequence[Interface]) -> dict[str, Any]:
+    """Return what version 5 adds for an interface.
+
+    Except for netplan, cloud-init attaches all `routes` to the first address, or to DHCP. An IPv6 route there comes
+    before its address in ifupdown, and crashes the renderer for NetworkManager if it is the first and has a metric.
+    Only `gateway6` reaches the IPv6 address. It takes no metric, so only one interface can have it.
+    """
+    servers = interface.dns
+    if interface.filtered:  # NetworkManager refuses a profile that has a server of a disabled IP version
+        servers = tuple(server for server in servers if interface.has_version(version_of(server)))
+    ipv4 = replace(
+        interface,
+        addresses=tuple(sorted(interface.addresses, key=version_of)),
+        gateways=tuple(gateway for gateway in interface.gateways if version_of(gateway) == 4),
+        dns=servers,
+    )
+    settings = _settings(ipv4, metric, gateway_routes=True)
+    if interface.filtered:
+        settings["dhcp4"] = False
+        settings.pop("dhcp-identifier", None)
+        settings.pop("dhcp4-overrides", None)
+    if interface.ignores_advertisements:
+        settings["accept-ra"] = False
+
+    gateway = next((gateway for gateway in interface.gateways if version_of(gateway) == 6), None)
+    if gateway is None:
+        return settings
+    is_first = not any(6 in map(version_of, other.gateways) for other in earlier)
+    if is_first and (interface.has_in_subnet(gateway) or ip_address(gateway).is_link_local):
+        settings["gateway6"] = gateway
+    else:
+        to_gateway = {"to": f"{gateway}/128", "via": NO_GATEWAY[6]}
+        default = _default_route(interface, gateway, GATEWAY6_METRIC + metric)
+        settings["routes"] = [*settings.get("routes", ()), to_gateway, default]
+    return settings
+
+
+def _default_route(interface: Interface, gateway: str, metric: int) -> dict[str, Any]:
+    route = {"to": DEFAULT_ROUTES[version_of(gateway)], "via": gateway, "metric": metric}
+    if not interface.has_in_subnet(gateway):
+        route["on-link"] = True
+    return route
 
 
 def _host_routes(interface: Interface, metric: int) -> list[dict[str, Any]]:

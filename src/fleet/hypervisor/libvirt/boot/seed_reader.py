@@ -17,6 +17,7 @@ from fleet.hypervisor.libvirt.boot.seed_dates import utc_offset_of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedContent:
+    image: bytes
     host_name: str
     user_data: str
     utc_offset_seconds: int | None
@@ -32,11 +33,17 @@ def read_seed(lib: Any, domain: Any, path: Path) -> SeedContent | None:
         if not domain.connect().isAlive():
             raise
         return None
+    return parse_seed(image)
+
+
+def parse_seed(image: bytes) -> SeedContent | None:
+    """None: it is no seed of fleet's."""
     try:
         disk = pycdlib.PyCdlib()
         disk.open_fp(io.BytesIO(image))
         meta_data = yaml.safe_load(_content(disk, "meta-data"))
         return SeedContent(
+            image=image,
             host_name=str(meta_data["local-hostname"]),
             user_data=_content(disk, "user-data").decode(),
             utc_offset_seconds=utc_offset_of(image),

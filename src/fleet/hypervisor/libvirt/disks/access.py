@@ -99,7 +99,7 @@ class DiskAccess:
             volumes = self.storage.online(uuid, [pool])[pool]
             with suppress(OSError):  # QEMU may reach a file that the worker cannot
                 if not volumes.exists(disk.volume):
-                    raise lacks_file(disk.name)
+                    raise lacks_file(disk.name, volumes.way_back(disk.name, disk.volume))
 
     @shared_listings()
     def prepare_all(self, domain: Any) -> None:

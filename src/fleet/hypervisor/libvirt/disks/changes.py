@@ -159,7 +159,7 @@ def stored_bytes(storage: GuestStorage, uuid: str, disk: DefinedDisk) -> int:
         try:
             return volumes.size_bytes(disk.volume)
         except FileNotFoundError:
-            raise lacks_file(disk.name) from None
+            raise lacks_file(disk.name, volumes.way_back(disk.name, disk.volume)) from None
 
 
 def is_saved(domain: Any) -> bool:
@@ -175,7 +175,7 @@ def _require_volume(volumes: GuestVolumes, disk: DefinedDisk) -> None:
     """A defined disk has had a volume, which may have held data. A blank volume must not hide that loss."""
     with file_errors(f"disk {disk.name} cannot be read"):
         if not volumes.exists(disk.volume):
-            raise lacks_file(disk.name)
+            raise lacks_file(disk.name, volumes.way_back(disk.name, disk.volume))
 
 
 def _grow_in_qemu(

@@ -70,6 +70,7 @@ class DiskInstall:
         if image is not None:
             self.link.call(self._stopped_domain)
         superseded = self._settle_earlier()
+        self._require_unlocked()  # before the download, which can take hours
         try:
             received = self._receive(progress, cancelled)
             # A pool may have gone offline meanwhile. The default pool always takes part: it leads to the others.
@@ -166,12 +167,15 @@ class DiskInstall:
             replaced={pool: swap.versions(pool, parts) for pool, parts in locations.items()},
             obsolete=swap.versions(root.pool, obsolete),
         )
-        for disk in self._disks:
-            self.storage.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
+        self._require_unlocked()
         swap.stage(intent, locations)
         if domain is not None and domain.hasManagedSaveImage():
             domain.managedSaveRemove()
         self._swaps.carry_out(swap, intent, domain)
+
+    def _require_unlocked(self) -> None:
+        for disk in self._disks:
+            self.storage.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
 
     def _stopped_domain(self, connection: Any) -> Any:
         domain = self.link.find(connection, self.spec.uuid)

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
-from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.units import GIB
 from fleet.storage.guests import GuestStorage
@@ -61,7 +61,9 @@ class DiskSizes:
             if not known.domain.owned or known.domain.adopted or (uuid in by_libvirt and uuid not in sizes):
                 continue
             volumes = {disk.name: disk.volume for disk in known.disks}
-            for disk in known.domain.disks if known.has_network_disk else known.domain.data_disks:
+            for disk in known.domain.disks:
+                if not disk.size_gb:  # a guest can do without a root disk
+                    continue
                 stored = _StoredDisk(uuid, disk, volumes.get(disk.name))
                 if stored.volume and stored.volume.network_source:
                     on_network.append(stored)
@@ -70,7 +72,7 @@ class DiskSizes:
         stored_gb |= self._ask_in_turn(on_network, calls_max, seconds, only)
 
         for stored, size_gb in stored_gb.items():
-            if size_gb is not None and (size_gb or stored.disk.name != ROOT):
+            if size_gb is not None:
                 sizes[stored.uuid][stored.disk.name] = size_gb
         return {uuid: sizes_gb for uuid, sizes_gb in sizes.items() if sizes_gb}
 

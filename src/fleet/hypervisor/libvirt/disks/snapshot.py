@@ -160,10 +160,25 @@ class DiskExport:
         frozen = False
         for domain, held in open_disks(lib, self.transit.storage, guest, disks, self._reader_name, self.reader_cpus):
             uuid = domain.UUIDString()
+            if uuid == self.uuid:
+                self._require_unshrunk(domain, held)
             if self._freeze.during(domain, partial(domain.backupBegin, self._backup_xml(uuid, held), None)):
                 frozen = True
             exports.update({disk.name: _Export(uuid, disk.target) for disk in held})
         return _Moment(exports, frozen)
+
+    def _require_unshrunk(self, guest: Any, disks: Sequence[DefinedDisk]) -> None:
+        """QEMU keeps the size at which it has opened a network disk, so the copy would fail at the disk's new end."""
+        for disk in disks:
+            if disk.volume.network_source is None:
+                continue
+            try:
+                stored_bytes = self.transit.storage.volumes(self.uuid, disk.pool).size_bytes(disk.volume)
+            except FileNotFoundError:  # QEMU still reads a volume that has lost its name, and this copy may save it
+                continue
+            if stored_bytes < guest.blockInfo(disk.target)[0]:
+                problem = f"disk {disk.name} was shrunk without fleet while the guest ran"
+                raise unfit_request(f"{problem}; give it its former size again, or stop the guest first")
 
     def _backup_xml(self, uuid: str, disks: Sequence[DefinedDisk]) -> str:
         backup = ET.Element("domainbackup", mode="pull")

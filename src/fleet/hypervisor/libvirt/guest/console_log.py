@@ -1,6 +1,7 @@
 """The log of a guest's console.
 
-By default virtlogd rotates it every 2 MiB and keeps three old files. Without that rotation, `cut_log` limits it.
+By default virtlogd rotates it every 2 MiB and keeps three old files. Without that rotation, `cut_log` limits it,
+and so does the role's timer `sf-cut-logs` while fleet's daemons are stopped.
 """
 
 import fcntl
@@ -87,6 +88,7 @@ def _end(folder: Path, sizes: dict[int, int]) -> int:
         end = known_begin + sum(sizes[each] for each in inodes[: inodes.index(inode) + 1])
     else:  # text that was written and rotated away since the last read is not counted
         end = known_end + sum(sizes.values())
+    end = max(end, sum(sizes.values()))  # `sf-cut-logs` writes no position, and no offset may be negative
     now = (inodes[0], end - sizes[inodes[0]], end)
     if now != (inode, known_begin, known_end):
         _write_position(folder, now)

@@ -1,4 +1,4 @@
-"""Giving a stopped guest the networks of its record.
+"""Giving a stopped guest the networks of its record, and the newest version of the seed.
 
 | step                             | after a crash                                             |
 |----------------------------------|-----------------------------------------------------------|
@@ -7,7 +7,7 @@
 | define it, with the new digest   | nothing is left to do                                     |
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -15,18 +15,25 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.hypervisor.libvirt.boot.seed_reader import read_seed
+from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
-from fleet.hypervisor.libvirt.xml.domain import metadata_in
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of
-from fleet.hypervisor.libvirt.xml.interfaces import DIGEST, digest_of, forwarding_address, put_interfaces
+from fleet.hypervisor.libvirt.xml.interfaces import (
+    DIGEST,
+    NEW_MACHINE_ID,
+    digest_of,
+    forwarding_address,
+    put_interfaces,
+    seed_version_in,
+)
 from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
+from fleet.hypervisor.libvirt.xml.revision import revision_in
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import file_errors, refused
-from fleet.model.interfaces import SEED_VERSION_MAX, Interface, interfaces_of
+from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, interfaces_of
 from fleet.model.network import NodeNetwork
 from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger
@@ -45,37 +52,51 @@ class NetworkChanges:
 
     def apply(self, uuid: str, record: DomainRecord) -> bool:
         interfaces = interfaces_of(uuid, record.request)
-        xml = self.link.on_domain(uuid, self._stored_xml)
-        if xml is not None and metadata_in(xml).get(DIGEST) == digest_of(interfaces):
+        if self.link.on_domain(uuid, partial(self._is_current, record, interfaces)):
             return True
+        if self.link.on_domain(uuid, lambda domain: domain.isActive()):
+            return False
         return bool(self.access.change(uuid, partial(self._change, record, interfaces)))
 
-    def _stored_xml(self, domain: Any) -> str:
+    def _stored(self, domain: Any) -> ET.Element:
         lib = self.link.libvirt
-        return str(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_SECURE))
+        xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_SECURE)
+        return ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+
+    def _is_current(self, record: DomainRecord, interfaces: Sequence[Interface], domain: Any) -> bool:
+        """The digest cannot vouch for the seed: a restore or an evacuation renews the definition, and keeps that."""
+        own = metadata_of(self._stored(domain))
+        if own.get(DIGEST) != digest_of(interfaces):
+            return False
+        if domain.isActive() or domain.hasManagedSaveImage():
+            return True
+        if seed_version_in(own) < PORTABLE_SEED_VERSION:
+            return False
+        old = self._read_seed(domain)
+        return old is None or old.image == _renewed(old, domain.UUIDString(), record, interfaces, own)
 
     def _change(self, record: DomainRecord, interfaces: Sequence[Interface], domain: Any) -> bool:
         lib = self.link.libvirt
-        stored = ET.fromstring(self._stored_xml(domain))  # noqa: S314 - libvirt wrote it
-        own = metadata_of(stored)
-        if own.get(DIGEST) == digest_of(interfaces):  # another thread was faster
+        if self._is_current(record, interfaces, domain):  # another thread was faster
             return True
+        stored = self._stored(domain)
+        own = metadata_of(stored)
         revision = record.revision or 0
-        is_outdated = any(int(own.get(name) or 0) > revision for name in ("revision", REVISION))
+        is_outdated = max(revision_in(own) or 0, int(own.get(REVISION) or 0)) > revision
         if is_outdated or domain.isActive() or domain.hasManagedSaveImage():
             return False
         networks = [self._network(interface.network) for interface in interfaces]
         if own.pop(DIGEST, None):
             metadata.write(lib, domain, own, lib.VIR_DOMAIN_AFFECT_CONFIG)
-        if self._replace_seed(domain, record, interfaces):
+        if self._replace_seed(domain, record, interfaces, own):
             own[DIGEST] = digest_of(interfaces)
         filters.define_for(domain.connect(), record.request)
         devices = find_or_add(stored, "devices")
-        put_interfaces(devices, interfaces, networks)
+        put_interfaces(devices, interfaces, networks, PORTABLE_SEED_VERSION)
         put_limits(stored)
         keep_spare_ports(devices)
         own[REVISION] = str(revision)
-        own.update(seed_version=str(SEED_VERSION_MAX), forwarded_from=forwarding_address(networks))
+        own.update(seed_version=str(PORTABLE_SEED_VERSION), forwarded_from=forwarding_address(networks))
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
         return True
 
@@ -85,24 +106,34 @@ class NetworkChanges:
                 return network
         raise refused(f"this node has no network {name}")
 
-    def _replace_seed(self, domain: Any, record: DomainRecord, interfaces: Sequence[Interface]) -> bool:
+    def _read_seed(self, domain: Any) -> SeedContent | None:
+        return read_seed(self.link.libvirt, domain, self.storage.home(domain.UUIDString()).seed)
+
+    def _replace_seed(
+        self, domain: Any, record: DomainRecord, interfaces: Sequence[Interface], own: Mapping[str, str]
+    ) -> bool:
         """A seed that is not fleet's must not keep its guest from starting. Each start looks at it again."""
         uuid = domain.UUIDString()
-        home = self.storage.home(uuid)
-        old = read_seed(self.link.libvirt, domain, home.seed)
+        old = self._read_seed(domain)
         if old is None:
             _log.warning("guest.seed_not_replaced", instance_id=uuid)
             return False
-        content = seed(
-            uuid=uuid,
-            name=old.host_name,
-            ssh_keys=record.request.get("ssh_keys", ()),
-            user_data=old.user_data,
-            mac_addresses=[interface.mac for interface in interfaces],
-            interfaces=interfaces,
-            gateway_routes=True,
-            utc_offset_seconds=old.utc_offset_seconds,
-        )
         with file_errors(f"the cloud-init seed of {record.name} cannot be written"):
-            home.replace_seed(content)
+            self.storage.home(uuid).replace_seed(_renewed(old, uuid, record, interfaces, own))
         return True
+
+
+def _renewed(
+    old: SeedContent, uuid: str, record: DomainRecord, interfaces: Sequence[Interface], own: Mapping[str, str]
+) -> bytes:
+    """The instance-id stays, so cloud-init keeps the SSH host keys and does not run the user data again."""
+    return seed(
+        uuid=uuid,
+        name=old.host_name,
+        ssh_keys=record.request.get("ssh_keys", ()),
+        user_data=old.user_data,
+        mac_addresses=[interface.mac for interface in interfaces],
+        interfaces=interfaces,
+        new_machine_id=NEW_MACHINE_ID in own,
+        utc_offset_seconds=old.utc_offset_seconds,
+    )

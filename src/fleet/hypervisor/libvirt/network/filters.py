@@ -9,9 +9,10 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.hypervisor.libvirt.xml.filters import FILTERS, filter_xml, put_filter
-from fleet.hypervisor.libvirt.xml.interfaces import by_mac
-from fleet.model.interfaces import interfaces_of
+from fleet.hypervisor.libvirt.xml.interfaces import by_mac, seed_version_in
+from fleet.model.interfaces import has_filter, interfaces_of
 from fleet.model.stored_request import StoredRequest
 
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/sbin:/sbin"
@@ -31,7 +32,7 @@ def can_filter(lib: Any, connection: Any, host: Host) -> bool:
 
 
 def define_for(connection: Any, request: StoredRequest) -> None:
-    if any(settings.get("filtered") for settings in request.get("interfaces", {}).values()):
+    if has_filter(request):
         _define_missing(connection)
 
 
@@ -40,10 +41,12 @@ def change_filters(lib: Any, domain: Any, flags: int, request: StoredRequest) ->
     if not request.get("interfaces"):
         return
     xml_flags = lib.VIR_DOMAIN_XML_INACTIVE if flags == lib.VIR_DOMAIN_AFFECT_CONFIG else 0
-    elements = by_mac(ET.fromstring(domain.XMLDesc(xml_flags)))  # noqa: S314 - libvirt wrote it
+    definition = ET.fromstring(domain.XMLDesc(xml_flags))  # noqa: S314 - libvirt wrote it
+    elements = by_mac(definition)
+    seed_version = seed_version_in(metadata_of(definition))
     for interface in interfaces_of(domain.UUIDString(), request):
         element = elements.get(interface.mac)  # a guest can unplug it
-        if element is not None and put_filter(element, interface):
+        if element is not None and put_filter(element, interface, seed_version):
             define_for(domain.connect(), request)
             domain.updateDeviceFlags(ET.tostring(element, encoding="unicode"), flags)
 

@@ -27,18 +27,22 @@ from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, r
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
     DIGEST,
+    NEW_MACHINE_ID,
     Attachment,
     attach,
     digest_of,
     forwarding_address,
     put_interfaces,
+    seed_version_in,
 )
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
+from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.interfaces import Interface
 from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.rescue import FREE_GB, Rescue
 from fleet.model.sizes import MEMORY_STEP_MB, Size
 from fleet.model.stored_request import StoredRequest
 
@@ -107,6 +111,8 @@ def domain_xml(
     list_disks(metadata.attrib, spec.disks)
     if spec.request.get("interfaces"):
         metadata.set(DIGEST, digest_of(spec.interfaces))
+    if spec.new_machine_id:
+        metadata.set(NEW_MACHINE_ID, "yes")
     if spec.own_disk:
         metadata.set("own_disk", "yes")
     system = add(domain, "os")
@@ -202,7 +208,8 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
     add(disk, "source", file=str(files.seed))
     add(disk, "target", dev=SEED_TARGET, bus="virtio")
     add(disk, "readonly")
-    put_interfaces(devices, spec.interfaces or [Interface(mac=mac) for mac in macs_of(spec)], networks)
+    interfaces = spec.interfaces or [Interface(mac=mac) for mac in macs_of(spec)]
+    put_interfaces(devices, interfaces, networks, seed_version(spec))
     serial = add(devices, "serial", type="pty")
     add(serial, "log", file=str(files.console), append="on")
     channel = add(devices, "channel", type="unix")
@@ -218,7 +225,7 @@ def record_metadata(record: DomainRecord) -> dict[str, str]:
     metadata = {
         "name": record.name,
         "request": json.dumps(record.request),
-        "revision": "" if record.revision is None else str(record.revision),
+        **revision_metadata(record),
         "protected": "yes" if record.protected else "no",
         "user_data_sha256": record.user_data_sha256,
     }
@@ -232,11 +239,23 @@ def metadata_in(xml: str) -> dict[str, str]:
     return metadata_of(ET.fromstring(xml))  # noqa: S314 - libvirt wrote it
 
 
+def rescue_metadata(rescue: Rescue) -> dict[str, str]:
+    """Return what a live definition keeps of its rescue, for a ledger that has lost it."""
+    return {RESCUE_MARK: "yes", "rescue_image": rescue.image, "rescue_disk_gb": str(rescue.disk_gb)}
+
+
+def _rescue_in(metadata: Mapping[str, str]) -> Rescue | None:
+    """compat(0.4.0): it records only the mark."""
+    if RESCUE_MARK not in metadata:
+        return None
+    return Rescue(image=metadata.get("rescue_image", "unknown"), disk_gb=int(metadata.get("rescue_disk_gb", FREE_GB)))
+
+
 def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain:
     """The metadata of `persistent_xml` stands in if `xml` has none. Its revision does not, so that it is written."""
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     metadata = metadata_of(domain)
-    revision = metadata.get("revision")
+    revision = revision_in(metadata)
     if not metadata and persistent_xml is not None:
         metadata = metadata_in(persistent_xml)
     balloon = domain.find("devices/memballoon")
@@ -277,19 +296,21 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
         request={**request, "namespace": metadata.get("namespace", "")},
         image_sha256=metadata.get("image_sha256", ""),
-        revision=int(revision) if revision else None,
+        revision=revision,
         protected=metadata.get("protected") == "yes",
         user_data_sha256=metadata.get("user_data_sha256", ""),
         disk_ids=json.loads(metadata.get("disk_ids", "null")),
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in metadata,
         has_uefi=bool(_nvram(domain)),
-        seed_version=int(metadata.get("seed_version", 1)),
+        seed_version=seed_version_in(metadata),
+        has_new_machine_id=NEW_MACHINE_ID in metadata,
         pci_addresses=pci_addresses,
         hardware=hardware,
         device_ports=ports_in(domain, hardware.addresses),
         allowed_cpus=hardware_xml.union_of(cpu_lists),
         is_bound_to_cell=memory_mode == "strict",
+        rescue=_rescue_in(metadata),
     )
     return ParsedDomain(
         domain=defined,

@@ -1,18 +1,24 @@
-"""fleet's two network filters, and an interface's reference to one (ADR 61)."""
+"""fleet's network filters, and an interface's reference to one (ADR 61)."""
 
-from ipaddress import IPv6Address
+from ipaddress import IPv6Network, ip_interface
 from typing import Final
 from uuid import NAMESPACE_URL, uuid5
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, remove
 from fleet.model.fixed_addresses import without_prefix
-from fleet.model.interfaces import Interface
+from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
 
 # Guests take these names to other nodes, so changed rules need new names.
 WITHOUT_IPV6: Final = "fleet-ipv4-1"
 WITH_IPV6: Final = "fleet-dual-1"
-FILTERS: Final = (WITHOUT_IPV6, WITH_IPV6)
+# Some renderers of cloud-init leave SLAAC or DHCP on, whatever the seed says. These filters extend the first two, and
+# keep the offers of useless addresses from the guest. Only a node with `Feature.PORTABLE_SEED` has them.
+STATIC_IPV4: Final = "fleet-static-ipv4-1"
+STATIC_IPV6: Final = "fleet-static-ipv6-1"
+STATIC_DUAL: Final = "fleet-static-dual-1"
+FILTERS: Final = (WITHOUT_IPV6, WITH_IPV6, STATIC_IPV4, STATIC_IPV6, STATIC_DUAL)
+LINK_LOCAL: Final = IPv6Network("fe80::/64")
 NO_IPV4: Final = "0.0.0.0"  # noqa: S104 - the source of DHCP requests and ARP probes
 NO_IPV6: Final = "::"
 
@@ -34,19 +40,29 @@ _RULES: Final[tuple[tuple[str, str, dict[str, str]], ...]] = (
     ("accept", "mac", {"protocolid": "rarp"}),  # QEMU announces a guest after its migration
     ("drop", "mac", {}),
 )
+_ADVERTISEMENT: Final = ("ipv6", {"protocol": "icmpv6", "type": "134"})
+_DHCP_ANSWER: Final = ("ip", {"protocol": "udp", "srcportstart": "67", "dstportstart": "68"})
+_KEPT_FROM_GUEST: Final = {
+    STATIC_IPV4: (_ADVERTISEMENT,),
+    STATIC_IPV6: (_ADVERTISEMENT, _DHCP_ANSWER),
+    STATIC_DUAL: (_ADVERTISEMENT,),
+}
 
 
 def filter_xml(name: str) -> str:
     root = ET.Element("filter", name=name, chain="root")
     add(root, "uuid", text=str(uuid5(NAMESPACE_URL, f"{NAMESPACE}:{name}")))  # or a second definition would fail
     for priority, (action, protocol, match) in enumerate(_RULES, start=100):
-        if protocol != "ipv6" or name == WITH_IPV6:
+        if protocol != "ipv6" or name not in {WITHOUT_IPV6, STATIC_IPV4}:
             rule = add(root, "rule", action=action, direction="out", priority=str(priority))
             ET.SubElement(rule, protocol, match)
+    for protocol, match in _KEPT_FROM_GUEST.get(name, ()):
+        rule = add(root, "rule", action="drop", direction="in", priority="100")
+        ET.SubElement(rule, protocol, match)
     return ET.tostring(root, encoding="unicode")
 
 
-def put_filter(element: ET.Element, interface: Interface) -> bool:
+def put_filter(element: ET.Element, interface: Interface, seed_version: int = PORTABLE_SEED_VERSION) -> bool:
     """Return whether the element has changed. An unfiltered interface keeps a filter that is not fleet's."""
     before = _reference_in(element)
     remove(element, *(f"filterref[@filter='{name}']" for name in FILTERS))
@@ -54,20 +70,38 @@ def put_filter(element: ET.Element, interface: Interface) -> bool:
         sources = [*map(without_prefix, interface.addresses), *interface.floating]
         ipv4 = [address for address in sources if ":" not in address]
         ipv6 = [address for address in sources if ":" in address]
+        name = WITH_IPV6 if ipv6 else WITHOUT_IPV6
+        if seed_version >= PORTABLE_SEED_VERSION:
+            if interface.ignores_advertisements:
+                name = _static_filter(interface)
+            else:
+                ipv6 += _slaac_addresses(interface)
         remove(element, "filterref")
-        reference = add(element, "filterref", filter=WITH_IPV6 if ipv6 else WITHOUT_IPV6)
+        reference = add(element, "filterref", filter=name)
         for address in (NO_IPV4, *ipv4):
             add(reference, "parameter", name="V4", value=address)
-        for address in (link_local(interface.mac), *ipv6) if ipv6 else ():
+        for address in (_derived(interface.mac, LINK_LOCAL), *ipv6) if ipv6 else ():
             add(reference, "parameter", name="V6", value=address)
     return _reference_in(element) != before
 
 
-def link_local(mac: str) -> str:
+def _static_filter(interface: Interface) -> str:
+    if not interface.has_version(6):
+        return STATIC_IPV4
+    return STATIC_DUAL if interface.has_version(4) else STATIC_IPV6
+
+
+def _slaac_addresses(interface: Interface) -> list[str]:
+    subnets = {ip_interface(address).network for address in interface.addresses}
+    usable = (subnet for subnet in subnets if isinstance(subnet, IPv6Network) and subnet.prefixlen == 64)
+    return sorted(_derived(interface.mac, subnet) for subnet in usable)
+
+
+def _derived(mac: str, subnet: IPv6Network) -> str:
     """Return the address that a guest derives by EUI-64."""
     octets = bytearray.fromhex(mac.replace(":", ""))
     octets[0] ^= 0x02
-    return str(IPv6Address("fe80::") + int.from_bytes(octets[:3] + b"\xff\xfe" + octets[3:]))
+    return str(subnet.network_address + int.from_bytes(octets[:3] + b"\xff\xfe" + octets[3:]))
 
 
 def _reference_in(element: ET.Element) -> set[frozenset[tuple[str, str]]]:

@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self
 from xml.etree import ElementTree as ET
 
@@ -14,6 +14,7 @@ from fleet.model.network import NetworkKind, NodeNetwork
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
 DIGEST: Final = "interfaces_sha256"  # in the metadata: what the definition and the seed were made for
+NEW_MACHINE_ID: Final = "new_machine_id"  # in the metadata: the seed is that of a clone
 
 
 class Attachment(NamedTuple):
@@ -30,7 +31,9 @@ class Attachment(NamedTuple):
         return next((one for one in same_kind if one.kind == NetworkKind.USER or one.source in self.sources), None)
 
 
-def put_interfaces(devices: ET.Element, interfaces: Sequence[Interface], networks: Sequence[NodeNetwork]) -> None:
+def put_interfaces(
+    devices: ET.Element, interfaces: Sequence[Interface], networks: Sequence[NodeNetwork], seed_version: int
+) -> None:
     """An interface that stays keeps its element, and so its PCI address."""
     present = by_mac(devices)
     remove(devices, "interface")
@@ -45,7 +48,11 @@ def put_interfaces(devices: ET.Element, interfaces: Sequence[Interface], network
         else:
             devices.append(element)
             attach(element, network.kind, network.source)
-        put_filter(element, interface)
+        put_filter(element, interface, seed_version)
+
+
+def seed_version_in(metadata: Mapping[str, str]) -> int:
+    return int(metadata.get("seed_version", 1))
 
 
 def by_mac(parent: ET.Element) -> dict[str, ET.Element]:

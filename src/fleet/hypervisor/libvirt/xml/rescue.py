@@ -5,19 +5,20 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, set_volume
-from fleet.hypervisor.libvirt.xml.domain import RESCUE_MARK, GuestFiles, add_boot
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, add_boot, rescue_metadata
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
+from fleet.model.rescue import Rescue
 from fleet.storage.volume import Volume
 
 RESCUE_TARGET: Final = DATA_TARGETS[-1]  # the own disks keep their targets
 
 
-def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles) -> str:
+def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, rescue: Rescue) -> str:
     """Return a definition without the guest's own disks. The volume gets the root disk's address and limits."""
     domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
-    metadata_of(domain)[RESCUE_MARK] = "yes"
+    metadata_of(domain).update(rescue_metadata(rescue))
     disk = element_of(domain, ROOT)
     seed = domain.find(f"devices/disk/target[@dev='{SEED_TARGET}']/..")
     if disk is None or seed is None:

@@ -9,14 +9,16 @@ from urllib.parse import urlsplit
 
 from fleet.ledger.db import replication
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.replication import Member, Primary, Replica, State
-from fleet.ledger.records import reconcilers, summaries
+from fleet.ledger.db.replication import State
+from fleet.ledger.nodes import surveys
+from fleet.ledger.nodes.surveys import SurveyState
+from fleet.ledger.records.control_plane import reconcilers, summaries
 from fleet.model.errors import ApiUnavailable
 from fleet.queue import redundancy
 from fleet.queue.connection import connect
+from fleet.services.fencing.service_watch import ApiProbe
 from fleet.services.monitoring.attention import Attention
 from fleet.services.monitoring.status.check import Check, Problem, needed_hosts
-from fleet.services.recovery.service_watch import ApiProbe
 from fleet.services.tasks.steps import listed
 
 SKEW_SECONDS_MAX: Final = 1  # as in the alert FleetGaleraClockSkew
@@ -24,17 +26,18 @@ MAJORITY_HOSTS_MIN: Final = 3
 _ADD_CONTROL_HOST: Final = "add a host to the group `control` and run `site.yml`"
 
 
-def database(db: Database) -> Check:
-    if db.is_sqlite:
-        problem = Problem("the ledger is a file on one host", "install fleet with MariaDB Galera on three hosts")
-        return Check(subject="database", summary="SQLite", problems=[problem])
-    return database_servers(replication.read(db.urls))
+def database_states(db: Database) -> Mapping[str, State]:
+    """SQLite has no server."""
+    return {} if db.is_sqlite else replication.read(db.urls)
 
 
 def database_servers(states: Mapping[str, State]) -> Check:
+    if not states:
+        problem = Problem("the ledger is a file on one host", "install fleet with MariaDB Galera on three hosts")
+        return Check(subject="database", summary="SQLite", problems=[problem])
     reasons = {host: replication.why_stops_without(states, host) for host in map(replication.host_of, states)}
     members = replication.members_of(states)
-    unwell = [address for address, state in states.items() if not _is_well(state)]
+    unwell = [address for address, state in states.items() if not replication.is_well(state)]
     if members:
         summary = f"Galera; members that serve: {len(states) - len(unwell)} of {len(states)}"
         next_step = "run writable members of one cluster on three hosts, and name them all in DATABASE_URL"
@@ -51,14 +54,6 @@ def database_servers(states: Mapping[str, State]) -> Check:
     return Check(subject="database", summary=summary, problems=needed_hosts(reasons, next_step), notes=notes)
 
 
-def _is_well(state: State) -> bool:
-    if isinstance(state, Member):
-        return state.serves and not state.stalls_cluster
-    if isinstance(state, Replica):
-        return state.receives_and_applies
-    return isinstance(state, Primary)
-
-
 def redis(url: str) -> Check:
     with closing(connect(url)) as client:
         found = redundancy.read(client)
@@ -68,6 +63,8 @@ def redis(url: str) -> Check:
     next_step = "check `systemctl status redis-server redis-sentinel` on each Redis host, then run `site.yml`"
     if len(found.hosts) < MAJORITY_HOSTS_MIN:
         next_step = "put three hosts into the group `redis`, and run `site.yml`"
+    elif silent:
+        next_step = f"bring back {listed(silent)}; `journalctl -u redis-sentinel` there gives the cause"
     return Check(
         subject="redis",
         summary="one server" if found.only_server else f"sentinels that answer: {total - len(silent)} of {total}",
@@ -117,8 +114,25 @@ def reconciler(db: Database, attention: Attention) -> Check:
 def backups(db: Database, attention: Attention) -> Check:
     last = summaries.get(db, summaries.Subject.BACKUP)
     next_step = "run `systemctl restart sf-backup` on a control host; `journalctl -u sf-backup` shows its errors"
+    unsettled = _unsettled_after_backup(db)
     if last is None:
-        return Check(subject="backups", summary="none yet", problems=[Problem("the ledger has no backup", next_step)])
+        problems = [*unsettled, Problem("the ledger has no backup", next_step)]
+        return Check(subject="backups", summary="none yet", problems=problems)
     summary = f"the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
     problems = [Problem("the next is overdue", next_step)] if attention.seconds_without_backup else []
-    return Check(subject="backups", summary=summary, problems=problems)
+    return Check(subject="backups", summary=summary, problems=[*unsettled, *problems])
+
+
+def _unsettled_after_backup(db: Database) -> list[Problem]:
+    nodes = surveys.unfinished(db)
+    silent = [node.name for node in nodes if node.survey is SurveyState.DUE]
+    with_rivals = [node.name for node in nodes if node.rivals]
+    problems = []
+    if silent:
+        detail = f"since a restore, guests that are off cannot boot without an answer from {listed(silent)}"
+        next_step = "bring each such node back, or switch it off and run `fleet node evacuate NODE --fenced`"
+        problems.append(Problem(detail, next_step))
+    if with_rivals:
+        detail = f"the ledger has some guests of {listed(with_rivals)} on other nodes"
+        problems.append(Problem(detail, "run `fleet ctl rebuild-ledger`, and then `fleet ctl audit-domains`"))
+    return problems

@@ -1,24 +1,26 @@
 """Joins the checks to one answer."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from fleet.ledger.db.excerpt import Excerpt
+from fleet.ledger.db.replication import State
 from fleet.services.base.context import Context
-from fleet.services.monitoring import attention, overview
-from fleet.services.monitoring.expiring import Expiry
+from fleet.services.fencing.node_return import opening_times
+from fleet.services.fencing.recovery_forecast import pause_after
+from fleet.services.monitoring import attention, expiring, overview
+from fleet.services.monitoring.attention import Attention
 from fleet.services.monitoring.status import control_plane, restarts, survey
 from fleet.services.monitoring.status.check import Check
 from fleet.services.monitoring.status.survey import Survey
-from fleet.services.tasks.recovery_forecast import pause_after
 
 
 @dataclass(frozen=True, slots=True)
 class Status:
     checks: Sequence[Check]
-    expiring: Excerpt[Expiry]
+    troubles: Attention
+    database_states: Mapping[str, State]  # by address; empty with SQLite
 
     @property
     def can_lose_host(self) -> bool:
@@ -28,9 +30,9 @@ class Status:
 class StatusReader:
     """Keep one for each process, and call it from one thread at a time: it remembers the survey of a large fleet."""
 
-    def __init__(self, ctx: Context, served_certificate: Expiry | None = None) -> None:
+    def __init__(self, ctx: Context, certificate_expiry: Callable[[], int | None] = lambda: None) -> None:
         self._ctx = ctx
-        self._served_certificate = served_certificate
+        self._certificate_expiry = certificate_expiry
         self._survey = Survey()
         self._survey_due = -math.inf
 
@@ -39,22 +41,25 @@ class StatusReader:
         db = ctx.database
         # A dead host costs each of these probes its time-out.
         with ThreadPoolExecutor(thread_name_prefix="status") as threads:
+            servers = threads.submit(control_plane.database_states, db)
             probes = [
-                threads.submit(control_plane.database, db),
                 threads.submit(control_plane.redis, ctx.settings.redis_url),
                 threads.submit(control_plane.api, ctx.settings.api_urls, ctx.settings.api_ca_file),
             ]
-            troubles = attention.read(db, None, self._served_certificate)
+            served = expiring.of_api(ctx.settings.node_name, self._certificate_expiry())
+            troubles = attention.read(db, None, served)
             self._renew_survey()
+        states = servers.result()
         checks = [
+            control_plane.database_servers(states),
             *(probe.result() for probe in probes),
             control_plane.reconciler(db, troubles),
             restarts.storage(self._survey),
             restarts.fencing(ctx, self._survey),
-            restarts.room(self._survey),
+            restarts.room(self._survey, opening_times(ctx)),
             control_plane.backups(db, troubles),
         ]
-        return Status(checks, troubles.expiring)
+        return Status(checks, troubles, states)
 
     def _renew_survey(self) -> None:
         began = self._ctx.elapsed()

@@ -6,10 +6,11 @@ from typing import Final
 
 from fleet.ledger.nodes import outages, recovery_obstacles
 from fleet.model.fence_conditions import FenceReason, are_too_many_missing
+from fleet.model.timestamps import format_minute
 from fleet.services.base.context import Context
+from fleet.services.fencing import recovery_forecast
 from fleet.services.monitoring.status.check import Check, Problem
 from fleet.services.monitoring.status.survey import Survey
-from fleet.services.tasks import recovery_forecast
 from fleet.services.tasks.steps import listed
 
 FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX
@@ -24,7 +25,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     FenceReason.DRAINING: "wait for the drain, or run `fleet node undrain {node}`",
     FenceReason.OLD_WORKER: "upgrade {node} with `rollout.yml`",
     FenceReason.OWN_HOST: "start sf-reconciler on another control host",
-    FenceReason.NEEDED_SERVER: "first repair what this report says about database, Redis and API",
+    FenceReason.NEEDED_SERVER: "first repair what `fleet status` says about database, Redis and API",
     FenceReason.GUEST_CANNOT_RESTART: f"remove that cause, or stop these guests; {_SHOW_ALL}",
 }
 
@@ -42,12 +43,16 @@ def storage(survey: Survey) -> Check:
     return Check(subject="storage", summary=summary, problems=problems)
 
 
-def room(survey: Survey) -> Check:
+def room(survey: Survey, opening_times: Mapping[str, int]) -> Check:
     problems = []
     notes = []
     if survey.stranded:
         detail = f"no other node can take {listed(sorted(survey.stranded))}"
-        problems.append(Problem(detail, "open or add a node, or free room; `fleet capacity --survive node` says why"))
+        next_step = "open or add a node, or free room; `fleet capacity --survive node` says why"
+        if opening_times:
+            last_opening = format_minute(max(opening_times.values()))
+            next_step = f"wait until about {last_opening}, when fleet uncordons {listed(sorted(opening_times))}"
+        problems.append(Problem(detail, next_step))
     if survey.unplanned_nodes:
         detail = f"there was no time to plan the loss of {listed(survey.unplanned_nodes)}"
         problems.append(Problem(detail, "run `fleet capacity --survive node`"))
@@ -103,10 +108,13 @@ def fencing(ctx: Context, survey: Survey) -> Check:
 def _cluster_problems(ctx: Context) -> Iterator[Problem]:
     """Yield what the forecast leaves out, because it concerns no single node."""
     cluster = outages.read(ctx.database)
-    missing = [outage.name for outage in cluster.outages]
+    recent = cluster.silent_around(cluster.outages[0].read_at) if cluster.outages else []
+    missing = [outage.name for outage in recent]
     if are_too_many_missing(len(missing) + 1, cluster.nodes):
         next_step = f"bring {missing[0]} back, or switch it off and run `fleet node evacuate {missing[0]} --fenced`"
-        yield Problem(f"no further node would be fenced while these are missing: {listed(missing)}", next_step)
+        yield Problem(
+            f"a further fencing would be delayed, because these have just gone missing: {listed(missing)}", next_step
+        )
     limit = ctx.configuration().fence_max_per_hour
     if cluster.attempts >= limit:
         detail = f"the automatic fencings of the last hour have reached FENCE_MAX_PER_HOUR ({limit})"

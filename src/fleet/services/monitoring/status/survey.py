@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_figures, recovery_obstacles
+from fleet.ledger.nodes import node_figures, recovery_obstacles, returns
 from fleet.ledger.nodes.node_figures import SampledNode
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.node import NodeState
@@ -21,7 +21,7 @@ from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.replicas import would_wait
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
-from fleet.services.tasks.recovery_forecast import without_destination
+from fleet.services.fencing.recovery_forecast import without_destination
 
 PLANNING_SECONDS: Final = 10  # then the client still waits
 PAGE_NODES: Final = 1000
@@ -41,7 +41,7 @@ class Survey:
 
 def take(ctx: Context) -> Survey:
     db = ctx.database
-    frame = ctx.views.peek().frame
+    frame = ctx.views.peek().frame.with_open(returns.last_resorts(db))
     reader = GuestReader(db, frame)
     reader.read(frame.nodes.node_ids)
     guests_by_node = reader.guests_by_node

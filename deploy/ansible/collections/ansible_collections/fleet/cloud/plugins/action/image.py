@@ -30,6 +30,8 @@ class ActionModule(FleetAction):
                 image = self._add(run)
             else:
                 image = self._keep_or_replace(run, image)
+        if image is not None:
+            run.warn(*image.warnings)
         run.result["image"] = image and image.raw
 
     def _add(self, run: ModuleRun) -> Image | None:

@@ -122,10 +122,13 @@ def _change(run: ModuleRun, instance: Instance) -> Instance:
         run.record({**before, "uuid": instance.uuid}, {**after, "uuid": "(new)" if run.is_check else successor.uuid})
         return instance if run.is_check else _Steps(run, successor, is_new=True).apply()
     changes_networks = bool(after.get("networks")) and after.keys() <= {"networks", "fixed_addresses"}
-    if changes_networks and "stopped" not in {instance.state, run.options["state"]}:
-        message = f"instance {instance.name} differs in networks, which can change only while it is stopped"
+    changes_named = after.keys() == {"fixed_addresses"} and instance_options.keeps_interfaces(before, after)
+    needs_stop = changes_networks or (changes_named and not instance_options.keeps_addresses(before, after))
+    if needs_stop and "stopped" not in {instance.state, run.options["state"]}:
+        subject = "networks" if changes_networks else "addresses"
+        message = f"instance {instance.name} differs in {subject}, which can change only while it is stopped"
         raise CannotApply(message, "add `state: stopped`, and start it in a further task")
-    if after and not changes_networks:
+    if after and not (changes_networks or changes_named):
         names = ", ".join(name.removesuffix("_sha256") for name in after)
         message = f"instance {instance.name} differs in {names}, which cannot change in place"
         raise CannotApply(message, "leave that out, or add `replace: true`, which deletes the instance with its disks")
@@ -137,7 +140,13 @@ def _change(run: ModuleRun, instance: Instance) -> Instance:
         raise CannotApply(f"the disk of instance {instance.name} has {disk_gb} GiB, and cannot shrink")
     if instance.state == "lost":
         run.warn(f"instance {instance.name} is lost, because its node is dead")
-    return _Steps(run, instance, is_new=False).apply(changes_networks=changes_networks)
+    interfaces = {}
+    if changes_networks:
+        interfaces = run.given("networks", "fixed_addresses")
+    if changes_named:  # an empty entry takes back what was named
+        unnamed: dict[str, dict[str, object]] = {name: {} for name in instance.fixed_addresses}
+        interfaces = {"fixed_addresses": unnamed | run.options["fixed_addresses"]}
+    return _Steps(run, instance, is_new=False).apply(interfaces, needs_stop=needs_stop)
 
 
 class _Steps:
@@ -153,7 +162,8 @@ class _Steps:
         self._operation: Accepted | None = None
         self._wait_seconds = 0  # for that operation
 
-    def apply(self, *, changes_networks: bool = False) -> Instance:
+    def apply(self, interfaces: dict[str, object] | None = None, *, needs_stop: bool = False) -> Instance:
+        """`interfaces` has the `networks` and `fixed_addresses` that are to change."""
         disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
         migrates = self._migrate()
         # A protected instance would refuse the removal of a disk.
@@ -163,7 +173,7 @@ class _Steps:
         powers_first = self._options["state"] == "stopped" or self._instance.state in HALTED
         if powers_first:
             self._power()
-        self._change_interfaces(changes_networks=changes_networks)
+        self._change_interfaces(interfaces or {}, needs_stop=needs_stop)
         self._move_root()  # before it grows, because only its new pool may have room
         self._resize()
         self._remove_disks(disks)
@@ -244,16 +254,14 @@ class _Steps:
             self._run.warn(*updated.warnings)
         self._run.record(instance_options.changeable(self._instance), instance_options.changeable(updated))
 
-    def _change_interfaces(self, *, changes_networks: bool) -> None:
+    def _change_interfaces(self, interfaces: dict[str, object], *, needs_stop: bool) -> None:
         is_check = self._run.is_check
-        body = self._run.given("floating_addresses", "filters")
-        if changes_networks:
-            body |= self._run.given("networks", "fixed_addresses")
+        body = self._run.given("floating_addresses", "filters") | interfaces
         if not body:
             return
         if not is_check:
             self._await_operation()
-        elif changes_networks and self._instance.state != "stopped":  # a dry run would find it running
+        elif needs_stop and self._instance.state != "stopped":  # a dry run would find it running
             self._run.record({"networks": self._instance.networks}, body)
             return
         updated = self._instances.update(self._instance, dry_run=is_check, **body)

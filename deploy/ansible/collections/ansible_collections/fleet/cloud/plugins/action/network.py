@@ -8,7 +8,18 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import Cann
 from fleet.client import Network
 from fleet.client.networks import meaning_of
 
-SETTINGS: Final = ("subnet", "gateway", "dns", "range", "namespaces", "filter")
+SETTINGS: Final = (
+    "subnet",
+    "gateway",
+    "dns",
+    "range",
+    "second_subnet",
+    "second_gateway",
+    "second_range",
+    "exclude",
+    "namespaces",
+    "filter",
+)
 
 
 class ActionModule(FleetAction):
@@ -31,7 +42,7 @@ def _wanted(run: ModuleRun) -> dict[str, Any]:
 def _delete(run: ModuleRun, network: Network) -> Network | None:
     if not run.is_check:
         run.client.networks.delete(network.name)
-    run.record({name: network.raw[name] for name in ("node_network", *SETTINGS)}, {})
+    run.record({name: getattr(network, name) for name in ("node_network", *SETTINGS)}, {})
     return network if run.is_check else None
 
 
@@ -51,8 +62,10 @@ def _update(run: ModuleRun, network: Network) -> Network:
     if run.options["node_network"] not in {None, network.node_network}:
         raise CannotApply(f"network {network.name} is on {network.node_network}; to change that, delete it first")
     wanted = _wanted(run).items()
-    changes = {name: value for name, value in wanted if meaning_of(name, value) != meaning_of(name, network.raw[name])}
-    before = {name: network.raw[name] for name in changes}
+    changes = {
+        name: value for name, value in wanted if meaning_of(name, value) != meaning_of(name, getattr(network, name))
+    }
+    before = {name: getattr(network, name) for name in changes}
     if changes and not run.is_check:
         network = run.client.networks.update(network.name, **changes)
         run.warn(*network.warnings)

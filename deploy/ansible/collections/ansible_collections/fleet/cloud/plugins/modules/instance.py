@@ -109,7 +109,9 @@ options:
     description: A protected instance cannot be deleted or replaced.
     type: bool
   restart:
-    description: V(on-failure) starts the guest again after a crash or a panic.
+    description:
+      - V(on-failure) starts the guest again after a crash or a panic.
+      - Without it, a new instance has the cluster's C(DEFAULT_RESTART), and an existing one keeps its policy.
     type: str
     choices: ["no", on-failure]
   shutdown_seconds:
@@ -144,7 +146,8 @@ options:
   fixed_addresses:
     description:
       - For some of O(networks), their C(mac), C(addresses), C(gateways), C(dns) and C(search) domains.
-      - Fixed at creation.
+      - An interface keeps C(mac). The others change in place, and apply at the guest's next start.
+      - Other C(addresses) need a stopped instance.
     type: dict
   floating_addresses:
     description: For some of its networks, the list of further addresses that pass the filter. Only for the admin.

@@ -35,6 +35,19 @@ options:
   range:
     description: The addresses that fleet gives to guests, as C(FIRST-LAST).
     type: str
+  second_subnet:
+    description: A subnet of the other IP version. A new interface then gets an address of both.
+    type: str
+  second_gateway:
+    description: The default router in the second subnet.
+    type: str
+  second_range:
+    description: The range in the second subnet. Both subnets have a range, or neither has.
+    type: str
+  exclude:
+    description: Addresses, and ranges as C(FIRST-LAST), that fleet does not give to guests.
+    type: list
+    elements: str
   namespaces:
     description: Only these can join it. With an empty list, all can.
     type: list

@@ -158,6 +158,20 @@ def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any
     return before, after
 
 
+def keeps_interfaces(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
+    """Whether each interface keeps its named MAC address, and some fixed address if it has one."""
+    keeps_macs = _named(before, "mac") == _named(after, "mac")
+    return keeps_macs and _named(before, "addresses").keys() <= _named(after, "addresses").keys()
+
+
+def keeps_addresses(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
+    return _named(before, "addresses") == _named(after, "addresses")
+
+
+def _named(differences: Mapping[str, Any], key: str) -> dict[str, Any]:
+    return {name: fixed[key] for name, fixed in (differences.get("fixed_addresses") or {}).items() if fixed.get(key)}
+
+
 def _as_stored(given: Mapping[str, Any], instance: Instance) -> dict[str, Any]:
     """Read the values as the API does, which for example stores `x86_64` as `amd64`."""
     context = {"cpus": 1, "memory_mb": 1, "networks": instance.networks, "gpus": instance.gpus}

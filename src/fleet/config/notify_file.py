@@ -1,0 +1,32 @@
+"""Reads `NOTIFY_FILE`. Its problems are values, because a reconciler starts in spite of them."""
+
+import json
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from fleet.model.notification import NotifyTarget
+from fleet.model.notify_lines import LineProblem, parse_lines
+
+FILE_BYTES_MAX: Final = 2**20
+
+
+class NotifyFile(NamedTuple):
+    targets: Sequence[NotifyTarget] = ()
+    problems: Sequence[LineProblem] = ()
+
+
+def read_notify_file(path: str) -> NotifyFile:
+    """An empty path means that the setting is not used."""
+    if not path:
+        return NotifyFile()
+    try:
+        with Path(path).open("rb") as file:
+            content = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        return NotifyFile(problems=[LineProblem(0, f"cannot be read: {error.strerror}")])
+    if len(content) > FILE_BYTES_MAX:
+        return NotifyFile(problems=[LineProblem(0, f"is larger than {FILE_BYTES_MAX} bytes")])
+    text = content.decode(json.detect_encoding(content), "replace")
+    return NotifyFile(*parse_lines(re.split(r"\r\n|\r|\n", text)))

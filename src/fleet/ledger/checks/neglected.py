@@ -1,0 +1,96 @@
+"""Reads the nodes and the guests that stay in a state from which fleet does not bring them back by itself."""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from fleet.ledger.checks.troubles import IS_MISSING
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Record, Sql
+from fleet.ledger.records.task_state.tasks import IS_OF_BROKEN_HOST
+from fleet.names import qualified
+
+WAIT_SECONDS_MAX: Final = 600  # longer than the pauses and the attempts of a restart after a crash
+
+_LONG_AGO = f"{{now}} - {WAIT_SECONDS_MAX} * 1000000"
+_IS_PRESENT = "n.state NOT IN ('missing', 'deleted')"
+_NAMES = "n.name AS node, i.namespace, i.name"
+_BY_STATE = "instances i FORCE INDEX (ix_instances_state_created_at) JOIN nodes n ON n.id = i.node_id"
+CLOSED = Sql("""
+    SELECT n.name, n.scheduling, n.auto_cordoned AS is_automatic, n.state = 'missing' AS is_missing FROM nodes n
+    WHERE n.scheduling <> 'enabled' AND n.state <> 'deleted'
+""")
+DIFFERENCES = Sql(f"""
+    SELECT n.name, n.domain_differences FROM nodes n WHERE {_IS_PRESENT} AND LENGTH(n.domain_differences) > 2
+""")
+LOST = Sql(f"""
+    SELECT {_NAMES} FROM {_BY_STATE} WHERE i.state = 'lost' AND NOT ({IS_MISSING})
+        AND NOT EXISTS (SELECT 1 FROM tasks t WHERE t.state = 'running' AND t.node = n.name AND {IS_OF_BROKEN_HOST})
+""")
+# A create that has not succeeded is a failed operation, or was cancelled on purpose.
+GONE = Sql(f"""
+    SELECT {_NAMES} FROM {_BY_STATE}
+    WHERE i.state = 'error' AND NOT EXISTS (SELECT 1 FROM operations o FORCE INDEX (ix_operations_instance_uuid)
+        WHERE o.instance_uuid = i.uuid AND o.kind IN ('create', 'fork') AND o.state <> 'done')
+""")
+WAITING_STARTS = Sql(f"""
+    SELECT DISTINCT {_NAMES} FROM operations o FORCE INDEX (ix_operations_state_created_at)
+        JOIN nodes n ON n.id = o.node_id JOIN instances i ON i.uuid = o.instance_uuid
+    WHERE o.state IN ('pending', 'running') AND o.created_at < {_LONG_AGO} AND o.kind IN ('start', 'reboot')
+        AND {_IS_PRESENT}
+""")
+# An operation may wait for its turn: behind another of its instance, or for a worker that is busy.
+IDLE_WORKERS = Sql(f"""
+    SELECT DISTINCT n.name FROM operations o FORCE INDEX (ix_operations_state_next_attempt_at)
+        JOIN nodes n ON n.id = o.node_id
+    WHERE o.state = 'pending' AND o.next_attempt_at < {_LONG_AGO} AND {_IS_PRESENT}
+        AND NOT EXISTS (SELECT 1 FROM operations earlier FORCE INDEX (ix_operations_instance_uuid)
+            WHERE earlier.instance_uuid = o.instance_uuid AND earlier.finished_at IS NULL
+                AND earlier.created_at < o.created_at)
+        AND NOT EXISTS (SELECT 1 FROM operations held
+            WHERE held.node_id = o.node_id AND held.state = 'running' AND held.lease_expires_at > {{now}})
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClosedNode:
+    name: str
+    scheduling: str
+    is_automatic: bool  # see `nodes/cordons.py`
+    is_missing: bool
+
+
+def closed_nodes(db: Database) -> list[ClosedNode]:
+    return CLOSED.load(ClosedNode, db)
+
+
+def domain_differences(db: Database) -> dict[str, list[str]]:
+    """Return the kind of each difference, by node."""
+    return {row["name"]: list(json.loads(row["domain_differences"]).values()) for row in DIFFERENCES.all(db)}
+
+
+def idle_workers(db: Database) -> list[str]:
+    """Return the nodes that send samples, but leave their operations untouched."""
+    return IDLE_WORKERS.scalars(db)
+
+
+def lost_guests(db: Database) -> dict[str, list[str]]:
+    """Leave out those of the nodes that `troubles.broken_nodes` lists as missing, or that guests are leaving."""
+    return _names_by_node(LOST.all(db))
+
+
+def gone_guests(db: Database) -> dict[str, list[str]]:
+    return _names_by_node(GONE.all(db))
+
+
+def waiting_starts(db: Database) -> dict[str, list[str]]:
+    return _names_by_node(WAITING_STARTS.all(db))
+
+
+def _names_by_node(rows: Iterable[Record]) -> dict[str, list[str]]:
+    names = defaultdict(list)
+    for row in rows:
+        names[row["node"]].append(qualified(row["namespace"], row["name"]))
+    return {node: sorted(of_node) for node, of_node in names.items()}

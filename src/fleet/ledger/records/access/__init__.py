@@ -1,0 +1,1 @@
+"""Namespaces, their keys and ceilings, and what expires."""

@@ -1,0 +1,1 @@
+"""What the processes of the control plane share: settings, leadership and stored sums."""

@@ -1,0 +1,1 @@
+"""Finding instances: by name, state, tag or rule."""

@@ -1,0 +1,1 @@
+"""Requests that are remembered, take turns, or wait for capacity."""

@@ -1,0 +1,1 @@
+"""Disk snapshots, their schedules, and the history of an instance's disk."""

@@ -1,0 +1,390 @@
+"""The rows of disk snapshots. Their files are in `services/disk_snapshots/store.py`.
+
+An operation can end in many ways, and none of them has to update the snapshot: a row in state `creating` is ignored
+once its operation has ended. An import has no operation, and is ignored once it has received nothing for a while.
+
+The column `size_bytes` has the sum of all disks, so that the limits need not read JSON.
+
+| lock                       | excludes                                                               |
+|----------------------------|------------------------------------------------------------------------|
+| the namespace              | a second snapshot of that name, and reservations that exceed its limit |
+| the snapshot's row         | a plan that begins to read it, while it is deleted                     |
+"""
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.snapshots import descents, snapshot_schedules
+from fleet.model.descent import Span
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import DEFAULT_POOL, disks_from_json
+from fleet.model.errors import Conflict
+
+ROWS_MAX = 500  # of one clean-up, rotation or search
+ROTATION = "rotation"  # as the reason for a delete
+
+_IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
+_IS_BEING_TAKEN = f"""(
+    EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)
+    OR (s.operation_uuid = '' AND s.{_IS_RECEIVING}))"""
+_EXISTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
+_PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid, cpus, memory_mb, disk_gb, image,
+    image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256,
+    data_disks"""
+_VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
+_SELECT = f"""
+    SELECT {_PLAIN}, created_at, taken_at, descent,
+        rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
+            AS rotating
+    FROM disk_snapshots s WHERE {_EXISTS}
+"""
+_NEWEST_FIRST = "ORDER BY created_at DESC, uuid DESC"
+
+GET = Sql(f"{_SELECT} AND uuid = :uuid")
+LIST = Sql(f"""
+    {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
+        [AND instance_uuid IN :instances] [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
+    {_NEWEST_FIRST} LIMIT :limit
+""")
+# Retention removes the row of a deleted instance, and its snapshots then have only the name that it had at their time.
+DELETED_INSTANCES = Sql(f"""
+    SELECT instance_uuid FROM (
+        SELECT instance_uuid, created_at FROM disk_snapshots s
+        WHERE instance_name = :name [AND namespace = :namespace] AND {_EXISTS}
+            AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
+        UNION ALL
+        SELECT s.instance_uuid, s.created_at FROM instances i JOIN disk_snapshots s ON s.instance_uuid = i.uuid
+        WHERE i.name = :name [AND i.namespace = :namespace] AND i.state = 'deleted' AND {_EXISTS}
+    ) named GROUP BY instance_uuid ORDER BY MAX(created_at) DESC LIMIT {ROWS_MAX}
+""")
+LATEST_WITHIN = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance_uuid AND state = 'ready' AND taken_at > :after_us
+        [AND taken_at <= :until_us]
+    {_NEWEST_FIRST} LIMIT 1
+""")
+ROTATING = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND s.rotating = 1
+    {_NEWEST_FIRST} LIMIT {ROWS_MAX} OFFSET :kept
+""")
+SCHEDULED_WITH_DATA = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND scheduled = 1 AND data_disks IS NOT NULL
+    {_NEWEST_FIRST} LIMIT {KEEP_MAX + ROWS_MAX}
+""")
+USED_BYTES = Sql(f"""
+    SELECT COALESCE(SUM(size_bytes + variables_size_bytes), 0) FROM disk_snapshots s
+    WHERE namespace = :namespace AND uuid <> :but AND {_EXISTS}
+""")
+NAMESPACE_BYTES = Sql("""
+    SELECT namespace, SUM(size_bytes + variables_size_bytes) AS size_bytes FROM disk_snapshots
+    WHERE state = 'ready' GROUP BY namespace
+""")
+LOCK = Sql("SELECT state, rotating FROM disk_snapshots WHERE uuid = :uuid {for_update}")
+HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
+# An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
+READERS = Sql("""
+    SELECT i.name FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+    WHERE o.state IN ('pending', 'running') AND o.kind IN ('restore', 'evacuate') AND INSTR(o.params, :uuid) > 0
+    UNION SELECT name FROM instances
+    WHERE namespace = :namespace AND (state = 'creating' OR (state = 'lost' AND lost_from = 'creating'))
+        AND INSTR(JSON_EXTRACT(request, '$.snapshot'), :uuid) > 0
+""")
+# The rotation deletes by `created_at`, so a new snapshot must come last even if the clock has stepped back.
+_AFTER_LAST = """{greatest}({now},
+    (SELECT COALESCE(MAX(s.created_at), 0) + 1 FROM disk_snapshots s WHERE s.instance_uuid = :instance_uuid))"""
+INSERT = Sql(f"""
+    INSERT INTO disk_snapshots ({_PLAIN}, rotating, descent, taken_at, created_at)
+    SELECT {_VALUES}, :rotating, :descent, :taken_at_us, COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
+    FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
+        SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
+""")
+_UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
+_SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes, data_disks = :data_disks"
+BEGIN = Sql(f"""
+    UPDATE disk_snapshots SET taken_at = :taken_at_us, {each("# = :#")}, descent = :descent,
+        data_disks = :data_disks, size_bytes = 0, variables_size_bytes = 0
+    {_UNFINISHED}
+""")
+RESERVE = Sql(f"UPDATE disk_snapshots SET {_SIZES} {_UNFINISHED}")
+COMPLETE = Sql(f"""
+    UPDATE disk_snapshots SET state = 'ready', {_SIZES}, sha256 = :sha256, variables_sha256 = :variables_sha256,
+        disk_gb = :disk_gb, frozen = :frozen, taken_at = :taken_at_us
+    {_UNFINISHED}
+""")
+OPEN_IMPORTS = Sql(f"""
+    SELECT COUNT(*) FROM disk_snapshots
+    WHERE state = 'creating' AND namespace = :namespace AND uuid <> :but AND operation_uuid = '' AND {_IS_RECEIVING}
+""")
+RENEW_IMPORT = Sql(f"UPDATE disk_snapshots SET taken_at = {{now}} {_UNFINISHED} AND {_IS_RECEIVING}")
+ABANDON = Sql(f"UPDATE disk_snapshots SET state = 'deleted' {_UNFINISHED}")
+LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 [AND instance_uuid = :instance]")
+KEEP = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE uuid = :uuid AND rotating = 1 AND state = 'ready'")
+DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
+DELETED = Sql(f"SELECT uuid FROM disk_snapshots WHERE state = 'deleted' LIMIT {ROWS_MAX}")
+FAILED = Sql(f"SELECT uuid FROM disk_snapshots s WHERE state = 'creating' AND NOT {_IS_BEING_TAKEN} LIMIT {ROWS_MAX}")
+STATES = Sql("SELECT uuid, state FROM disk_snapshots")
+FORGET = Sql("DELETE FROM disk_snapshots WHERE uuid IN :uuids AND state = :state")
+
+
+@dataclass(frozen=True, slots=True)
+class Adding:
+    """The plan is outdated if the name is taken, or if the namespace is deleted."""
+
+    snapshot: DiskSnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Completing:
+    snapshot: DiskSnapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The plan queues work that reads the snapshot. It is outdated unless the snapshot is ready."""
+
+    uuid: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeavingRotation:
+    """The instance gets another disk. New snapshots of that one must not replace those of the old one."""
+
+    instance_uuid: str
+
+
+DiskSnapshotChange = Adding | Completing | Reading | LeavingRotation
+
+
+def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
+    """Add the statements of a change, and return the position of the one that must match a row."""
+    position = len(batch)
+    match wanted:
+        case Adding(snapshot):
+            INSERT.into(batch, _row(snapshot))
+            if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
+                snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
+        case Completing(snapshot):
+            COMPLETE.into(batch, _row(snapshot))
+            snapshot_schedules.forget_need(batch, snapshot.instance_uuid)
+            if snapshot.scheduled:
+                snapshot_schedules.note_success(batch, snapshot.instance_uuid)
+        case Reading(uuid):
+            HOLD.into(batch, uuid=uuid)
+        case LeavingRotation(instance_uuid):
+            LEAVE_ROTATION.into(batch, instance=instance_uuid)
+            return None
+    return position
+
+
+def get(source: Source, uuid: str) -> DiskSnapshot | None:
+    return next(iter(_load(GET, source, uuid=uuid)), None)
+
+
+def listing(
+    source: Source,
+    namespace: str | None,
+    limit: int,
+    *,
+    name: str | None = None,
+    instance: str | None = None,
+    instances: Collection[str] | None = None,
+    state: DiskSnapshotState | None = None,
+    before: tuple[int, str] | None = None,
+) -> list[DiskSnapshot]:
+    """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
+    at, uuid = before or (None, None)
+    filters = {"namespace": namespace, "name": name, "instance": instance, "instances": instances, "state": state}
+    return _load(LIST, source, **filters, at=at, uuid=uuid, limit=limit)
+
+
+def deleted_instances(db: Database, namespace: str | None, name: str) -> list[str]:
+    """Return the uuids of the deleted instances with snapshots that had this name, at a snapshot or at their end."""
+    return DELETED_INSTANCES.scalars(db, namespace=namespace, name=name)
+
+
+def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:
+    return next(iter(listing(db, None, 1, instance=instance_uuid, state=DiskSnapshotState.READY)), None)
+
+
+def latest_within(db: Database, span: Span) -> DiskSnapshot | None:
+    return next(iter(_load(LATEST_WITHIN, db, **asdict(span))), None)
+
+
+def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> list[DiskSnapshot]:
+    """Return the snapshots that an instance's schedule no longer keeps once it has `coming` more."""
+    keep = snapshot_schedules.keep(source, instance_uuid)
+    return [] if keep is None else _load(ROTATING, source, instance=instance_uuid, kept=keep - coming)
+
+
+def scheduled_with_data_disks(db: Database, instance_uuid: str) -> list[DiskSnapshot]:
+    """Newest first, whether they still rotate or not."""
+    return _load(SCHEDULED_WITH_DATA, db, instance=instance_uuid)
+
+
+def keep_for(db: Database, snapshot: DiskSnapshot, disk_names: Sequence[str]) -> None:
+    """Take a snapshot out of the rotation, as the last copy of these disks."""
+
+    def work(conn: Connection) -> None:
+        if KEEP.run(conn, uuid=snapshot.uuid).rowcount:
+            payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "disks": disk_names}
+            events.record(conn, "instance", snapshot.instance_uuid, "snapshot left the rotation", payload)
+
+    db.unit(work)
+
+
+def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
+    """Note the moment of the copy and the size and descent at it. Release what an earlier attempt has reserved."""
+    db.unit(lambda conn: BEGIN.run(conn, _row(snapshot)))
+
+
+def bytes_beside(source: Source, new: DiskSnapshot) -> int:
+    """Return what counts against the namespace's limit besides `new`. What a scheduled snapshot replaces does not."""
+    # Uploads complete without the namespace's lock. Read first, one that does so is counted in full, never too low.
+    unfinished = listing(source, new.namespace, ROWS_MAX, state=DiskSnapshotState.CREATING)
+    used = int(USED_BYTES.scalar(source, namespace=new.namespace, but=new.uuid))
+    replaced_bytes = _replaced_bytes(source, new)
+    for other in unfinished:
+        if other.instance_uuid != new.instance_uuid:
+            # It may yet fail, so the larger of the old and the new one counts.
+            replaced_bytes += min(other.stored_bytes, _replaced_bytes(source, other))
+    return used - replaced_bytes
+
+
+def _replaced_bytes(source: Source, new: DiskSnapshot) -> int:
+    replaced = beyond_rotation(source, new.instance_uuid, coming=1) if new.scheduled else []
+    return sum(old.stored_bytes for old in replaced)
+
+
+def bytes_by_namespace(db: Database) -> dict[str, int]:
+    return {row["namespace"]: int(row["size_bytes"]) for row in NAMESPACE_BYTES.all(db)}
+
+
+def reserve(db: Database, sized: DiskSnapshot, limit_bytes: int | None) -> int | None:
+    """Count an upload against its namespace's limit. None: it fits. Otherwise return the bytes that others use."""
+
+    def work(conn: Connection) -> int | None:
+        if limit_bytes is not None:
+            namespaces.TOUCH.run(conn, name=sized.namespace)
+            used = bytes_beside(conn, sized)
+            if used + sized.stored_bytes > limit_bytes:
+                return used
+        RESERVE.run(conn, _row(sized))
+        return None
+
+    return db.unit(work)
+
+
+def imports_beside(db: Database, new: DiskSnapshot) -> int:
+    """Count the other unfinished imports of its namespace."""
+    return int(OPEN_IMPORTS.scalar(db, namespace=new.namespace, but=new.uuid))
+
+
+def renew_import(db: Database, uuid: str) -> bool:
+    """False: the import has ended. An abandoned one never resumes, because others may have its name and its space."""
+    return db.unit(lambda conn: RENEW_IMPORT.run(conn, uuid=uuid).rowcount == 1)
+
+
+def complete_import(db: Database, snapshot: DiskSnapshot, *, by: str) -> None:
+    """Make it ready. If it has expired or its namespace is deleted, have its files removed instead."""
+
+    def work(conn: Connection) -> None:
+        has_namespace = namespaces.TOUCH.run(conn, name=snapshot.namespace).rowcount == 1
+        is_open = RENEW_IMPORT.run(conn, uuid=snapshot.uuid).rowcount == 1
+        if not has_namespace or not is_open:
+            ABANDON.run(conn, uuid=snapshot.uuid)
+            return
+        COMPLETE.run(conn, _row(snapshot))
+        payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "size_bytes": snapshot.stored_bytes}
+        events.record(conn, "namespace", snapshot.namespace, "snapshot imported", payload, by=by)
+
+    db.unit(work)
+
+
+def abandon(db: Database, uuid: str) -> None:
+    """Have the files of an unfinished snapshot removed. A complete one stays."""
+    db.unit(lambda conn: ABANDON.run(conn, uuid=uuid))
+
+
+def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
+    """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it."""
+
+    def work(conn: Connection) -> None:
+        row = LOCK.first(conn, uuid=snapshot.uuid)
+        if row is None or row["state"] != DiskSnapshotState.READY:
+            return
+        if reason == ROTATION and not row["rotating"]:
+            raise Conflict(f"snapshot {snapshot.name} has just left the rotation")
+        reader = READERS.scalar(conn, uuid=snapshot.uuid, namespace=snapshot.namespace)
+        if reader is not None:
+            problem = f"instance {reader} is getting its disk from snapshot {snapshot.name}; wait until that has ended"
+            raise Conflict(problem, state="in_use")
+        DELETE.run(conn, uuid=snapshot.uuid)
+        _record(conn, "snapshot deleted", snapshot, reason, by)
+
+    db.unit(work)
+
+
+def end_rotations(db: Database) -> None:
+    db.unit(lambda conn: LEAVE_ROTATION.run(conn, instance=None))
+
+
+def deleted(db: Database) -> Sequence[str]:
+    return DELETED.scalars(db)
+
+
+def failed(db: Database) -> Sequence[str]:
+    return FAILED.scalars(db)
+
+
+def states(db: Database) -> Mapping[str, DiskSnapshotState]:
+    """Return the stored state of every row, by uuid."""
+    return {row["uuid"]: DiskSnapshotState(row["state"]) for row in STATES.all(db)}
+
+
+def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> None:
+    """Remove the rows that have this state. Their files, if any are left, become unknown and are never deleted."""
+    if uuids:
+        db.unit(lambda conn: FORGET.run(conn, uuids=uuids, state=state))
+
+
+def _load(statement: Sql, source: Source, **values: Any) -> list[DiskSnapshot]:
+    return [_from_row(row) for row in statement.all(source, **values)]
+
+
+def _from_row(row: Record) -> DiskSnapshot:
+    stored = json.loads(row["data_disks"] or "{}")
+    contents = {name: Content(**content) for name, content in stored.get("contents", {}).items()}
+    return from_row(
+        DiskSnapshot,
+        row,
+        descent=descents.from_column(row["descent"]),
+        size_bytes=row["size_bytes"] - sum(content.size_bytes for content in contents.values()),
+        pool=stored.get("pool", DEFAULT_POOL),
+        data_disks=disks_from_json(stored.get("disks")),
+        data_contents=contents,
+        disk_ids=stored.get("ids"),
+    )
+
+
+def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
+    row = asdict(snapshot)
+    stored = {"disks": row["data_disks"], "contents": row.pop("data_contents"), "ids": row.pop("disk_ids")}
+    if snapshot.pool != DEFAULT_POOL:
+        stored["pool"] = snapshot.pool
+    return row | {
+        "descent": descents.to_column(snapshot.descent),
+        "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),
+        "data_disks": to_json(stored) if snapshot.data_disks or "pool" in stored else None,
+    }
+
+
+def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: str) -> None:
+    payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "instance": snapshot.instance_uuid, "reason": reason}
+    events.record(conn, "namespace", snapshot.namespace, message, payload, by=by)

@@ -1,0 +1,166 @@
+"""When instances get their scheduled disk snapshots. A row follows the two `snapshot_*` fields of a stored request.
+
+Each instance has a fixed place within its interval, which comes from its uuid. So instances that are created together
+do not start together, and a late snapshot does not shift the following ones.
+"""
+
+import hashlib
+from dataclasses import dataclass
+from functools import partial
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.excerpt import Excerpt
+from fleet.ledger.db.statements import Batch, Source, Sql, from_row
+from fleet.model.disk_snapshot import KEEP_DEFAULT
+
+RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
+OVERDUE_SECONDS = 3600  # after its time; it may wait for other snapshots of its node, and the copy takes time
+NEED_SECONDS = 86_400  # for which a size that did not fit is trusted; the guest may have deleted data since
+ROWS_MAX = 500
+
+_RETRY_US = RETRY_SECONDS * 1_000_000
+_NEXT_TIME = "{{now}} + {every} - ({{now}} - {offset}) % {every}"
+_FIRST = _NEXT_TIME.format(every=":every_us", offset=":offset_us")
+_NEXT = _NEXT_TIME.format(every="every_us", offset="offset_us")
+_OF_INSTANCES = "FROM snapshot_schedules s JOIN instances i ON i.uuid = s.instance_uuid"
+
+INSERT = Sql(f"""
+    INSERT INTO snapshot_schedules (instance_uuid, every_us, offset_us, keep, due_at, attempt_at)
+    VALUES (:uuid, :every_us, :offset_us, :keep, {_FIRST}, {_FIRST})
+    {{or_update}} keep = :keep
+""")
+DELETE = Sql("DELETE FROM snapshot_schedules WHERE instance_uuid IN :uuids [AND every_us <> :every_us]")
+KEEP = Sql("SELECT keep FROM snapshot_schedules WHERE instance_uuid = :uuid")
+NOTE_ATTEMPT = Sql(f"""
+    UPDATE snapshot_schedules
+    SET attempt_at = {{now}} + CASE WHEN every_us < {_RETRY_US} THEN every_us ELSE {_RETRY_US} END
+    WHERE instance_uuid = :uuid
+""")
+NOTE_SUCCESS = Sql(f"UPDATE snapshot_schedules SET due_at = {_NEXT}, attempt_at = {_NEXT} WHERE instance_uuid = :uuid")
+NOTE_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = :needed, needed_at = {now} WHERE instance_uuid = :uuid")
+NEED = Sql(f"""
+    SELECT needed_bytes FROM snapshot_schedules
+    WHERE instance_uuid = :uuid AND needed_at > {{now}} - {NEED_SECONDS * 1_000_000}
+""")
+FORGET_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = 0 WHERE instance_uuid = :uuid")
+# Only the longest wait of each node is needed: a node gets one scheduled snapshot at a time.
+DUE = Sql(f"""
+    SELECT uuid FROM (
+        SELECT i.uuid, s.attempt_at, ROW_NUMBER() OVER (PARTITION BY i.node_id ORDER BY s.attempt_at) AS turn
+        {_OF_INSTANCES} JOIN nodes n ON n.id = i.node_id
+        WHERE s.attempt_at <= {{now}} AND i.state IN ('running', 'stopped')
+            AND n.state = 'active' AND n.scheduling <> 'draining'
+            AND NOT EXISTS (
+                SELECT 1 FROM operations o WHERE o.node_id = i.node_id AND o.state IN ('pending', 'running')
+                    AND o.kind = 'snapshot')
+            AND NOT EXISTS (
+                SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
+                    AND o.kind <> 'clean')
+    ) waiting WHERE turn = 1 ORDER BY attempt_at LIMIT :limit
+""")
+_HAS_DISKS = "i.state IN ('running', 'stopped', 'lost')"
+_IS_LATE = f"s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}"
+OVERDUE = Sql(f"""
+    SELECT i.namespace, SUM({_IS_LATE}) AS instances {_OF_INSTANCES} WHERE {_HAS_DISKS} GROUP BY i.namespace
+""")
+# DISTINCT makes MariaDB find the late schedules first. Otherwise it reads the wide row of each instance.
+# Only `attempt_at` has an index, and the next attempt of a late schedule is at most one retry away.
+MOST_OVERDUE = Sql(f"""
+    SELECT i.uuid, i.name, i.namespace, late.due_at, COUNT(*) OVER () AS total
+    FROM (
+        SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s
+        WHERE s.attempt_at <= {{now}} + {_RETRY_US} AND {_IS_LATE}
+    ) late JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
+    WHERE {_HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
+""")
+# No attempt is planned more than one interval ahead, unless the clock has stepped back since.
+AHEAD = Sql(f"SELECT instance_uuid FROM snapshot_schedules WHERE attempt_at > {{now}} + every_us LIMIT {ROWS_MAX}")
+PLAN_ANEW = Sql(f"""
+    UPDATE snapshot_schedules SET due_at = {{least}}(due_at, {_NEXT}), attempt_at = {_NEXT}
+    WHERE instance_uuid IN :uuids
+""")
+ENDED = Sql(f"""
+    SELECT s.instance_uuid FROM snapshot_schedules s LEFT JOIN instances i ON i.uuid = s.instance_uuid
+    WHERE s.attempt_at <= {{now}} AND (i.uuid IS NULL OR i.state = 'deleted') LIMIT {ROWS_MAX}
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LateInstance:
+    uuid: str
+    name: str
+    namespace: str
+    due_at_us: int
+
+
+def insert(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
+    every_us = every_seconds * 1_000_000
+    offset_us = int.from_bytes(hashlib.sha256(uuid.encode()).digest()) % every_us
+    INSERT.into(target, uuid=uuid, every_us=every_us, offset_us=offset_us, keep=keep or KEEP_DEFAULT)
+
+
+def change(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
+    """An interval of 0 ends the schedule. The next time stays unless the interval changes."""
+    DELETE.into(target, uuids=[uuid], every_us=every_seconds * 1_000_000)
+    if every_seconds:
+        insert(target, uuid, every_seconds, keep)
+
+
+def keep(source: Source, uuid: str) -> int | None:
+    """None: the instance has no schedule."""
+    number: int | None = KEEP.scalar(source, uuid=uuid)
+    return number
+
+
+def note_attempt(target: Connection | Batch, uuid: str) -> None:
+    NOTE_ATTEMPT.into(target, uuid=uuid)
+
+
+def note_success(target: Connection | Batch, uuid: str) -> None:
+    NOTE_SUCCESS.into(target, uuid=uuid)
+
+
+def note_need(db: Database, uuid: str, size_bytes: int) -> None:
+    """Remember the size at which a copy of the instance's disk did not fit."""
+    db.unit(lambda conn: NOTE_NEED.run(conn, uuid=uuid, needed=size_bytes))
+
+
+def needed_bytes(source: Source, uuid: str) -> int:
+    """Return the least that the instance's next snapshot is expected to need."""
+    return int(NEED.scalar(source, uuid=uuid) or 0)
+
+
+def forget_need(target: Connection | Batch, uuid: str) -> None:
+    FORGET_NEED.into(target, uuid=uuid)
+
+
+def postpone(db: Database, uuid: str) -> None:
+    db.unit(lambda conn: note_attempt(conn, uuid))
+
+
+def due(db: Database, limit: int) -> list[str]:
+    """Return the instances whose snapshot can begin now."""
+    return DUE.scalars(db, limit=limit)
+
+
+def overdue(source: Source) -> dict[str, int]:
+    """Count the instances whose snapshot is late, in each namespace that has a schedule."""
+    return {row["namespace"]: int(row["instances"]) for row in OVERDUE.all(source)}
+
+
+def most_overdue(source: Source, namespace: str | None, limit: int) -> Excerpt[LateInstance]:
+    """Return the instances that `overdue` counts, those that have waited longest first. None: all namespaces."""
+    return Excerpt.of(MOST_OVERDUE.all(source, namespace=namespace, limit=limit), partial(from_row, LateInstance))
+
+
+def follow_clock(db: Database) -> None:
+    """Plan anew what was planned by a clock that was ahead. Its instances would get no snapshot until that time."""
+    if uuids := AHEAD.scalars(db):
+        db.unit(lambda conn: PLAN_ANEW.run(conn, uuids=uuids))
+
+
+def forget_ended(db: Database) -> None:
+    if uuids := ENDED.scalars(db):
+        db.unit(lambda conn: DELETE.run(conn, uuids=uuids, every_us=None))

@@ -1,0 +1,1 @@
+"""Tasks, and what drains, evacuations, rebalances and maintenances read and remember."""

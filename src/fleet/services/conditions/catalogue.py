@@ -1,0 +1,34 @@
+"""The probes. The other kinds of conditions are found by `of_attention.py` and `notifications/own_troubles.py`."""
+
+from collections.abc import Mapping
+
+from fleet.model.fence_devices import FenceDevice
+from fleet.services.base.context import Context
+from fleet.services.conditions import (
+    of_fencing,
+    of_guests,
+    of_hosts,
+    of_nodes,
+    of_recovery,
+    of_servers,
+    of_status,
+    of_storage,
+)
+from fleet.services.conditions.probes import Probe
+
+
+def probes(ctx: Context, devices: Mapping[str, FenceDevice]) -> list[Probe]:
+    db = ctx.database
+    return [
+        of_fencing.probe(db, devices),
+        of_recovery.probe(ctx),
+        of_storage.pool_probe(db),
+        of_storage.store_probe(db),
+        of_hosts.probe(db),
+        of_nodes.probe(db),
+        of_nodes.cordon_probe(ctx),
+        of_guests.probe(db),
+        of_servers.database_probe(db, devices),
+        of_servers.redis_probe(db, ctx.settings.redis_url, devices),
+        of_status.probe(ctx, devices),
+    ]

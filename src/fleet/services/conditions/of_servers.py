@@ -1,0 +1,153 @@
+"""The servers of MariaDB and Redis. A lost one is a warning, because the others go on."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from fleet.ledger.db import replication
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.replication import Member, State
+from fleet.ledger.records.control_plane import conditions
+from fleet.model.condition import Condition, Severity
+from fleet.model.condition import ConditionKind as Kind
+from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
+from fleet.model.fence_devices import FenceDevice
+from fleet.queue import redundancy
+from fleet.queue.connection import connect, ping
+from fleet.services.conditions import host_names, planned
+from fleet.services.conditions.probes import Probe
+from fleet.services.monitoring.status.control_plane import SKEW_SECONDS_MAX
+
+SKEW_BEGINS_SECONDS: Final = 2 * SKEW_SECONDS_MAX
+
+_LOSSES: Final = {
+    Kind.GALERA_MEMBER_LOST: ("The Galera member {} is down, cut off or behind.", "mariadb"),
+    Kind.DATABASE_SERVER_LOST: ("The database server {} is down, or does not follow the primary.", "mariadb"),
+    Kind.REDIS_SERVER_LOST: ("The Redis server {} is down, or does not follow the primary.", "redis-server"),
+    Kind.REDIS_SENTINEL_LOST: ("The Redis sentinel {} does not answer.", "redis-sentinel"),
+}
+
+
+def database_probe(db: Database, devices: Mapping[str, FenceDevice]) -> Probe:
+    kinds = {
+        Kind.GALERA_STALLED,
+        Kind.GALERA_MEMBER_LOST,
+        Kind.GALERA_MEMBER_KILLED,
+        Kind.DATABASE_SERVER_LOST,
+        Kind.GALERA_CLOCK_SKEW,
+    }
+    return Probe(kinds, partial(host_names.named, partial(_find_database, db, devices), devices))
+
+
+def redis_probe(db: Database, redis_url: str, devices: Mapping[str, FenceDevice]) -> Probe:
+    find = partial(_find_redis, db, redis_url, devices)
+    return Probe({Kind.REDIS_SERVER_LOST, Kind.REDIS_SENTINEL_LOST}, partial(host_names.named, find, devices))
+
+
+def _find_database(db: Database, devices: Mapping[str, FenceDevice]) -> Iterator[Condition]:
+    if len(db.urls) == 1:  # without its only server, the ledger stores no condition
+        return
+    states = replication.read(db.urls)
+    if not any(states.values()):
+        raise DatabaseUnavailable("no database server answers")
+    members = replication.members_of(states)
+    found_stalls = stalls(states)
+    yield from found_stalls
+    stalling = {stall.object for stall in found_stalls}
+    kind = Kind.GALERA_MEMBER_LOST if members else Kind.DATABASE_SERVER_LOST
+    unwell = [address for address, state in states.items() if not replication.is_well(state)]
+    yield from _losses(db, devices, [(kind, address) for address in unwell if address not in stalling])
+    yield from (_kill(address) for address, member in members.items() if member.was_killed)
+    yield from _skewed_clocks(db, members)
+
+
+def find_stalls(db: Database) -> list[Condition]:
+    """A stalled cluster cannot store its condition, so the API and the outage watch ask the servers themselves."""
+    return stalls(replication.read(db.urls)) if len(db.urls) > 1 else []
+
+
+def stalls(states: Mapping[str, State]) -> list[Condition]:
+    members = replication.members_of(states)
+    stalling = [address for address, member in members.items() if member.stalls_cluster]
+    if not stalling and any(member.is_paused for member in members.values()):
+        return [_stall("")]
+    return [_stall(address) for address in stalling]
+
+
+def _stall(address: str) -> Condition:
+    """Without an address, the member that has asked for the pause does not answer."""
+    subject = f"The Galera member {address}" if address else "A Galera member that does not answer"
+    return Condition(
+        kind=Kind.GALERA_STALLED,
+        key=address,
+        severity=Severity.CRITICAL,
+        object=address,
+        sentence=f"{subject} cannot keep up, and holds up all writes.",
+        next_step="On its host, look for a full or hanging disk with `df -h` and `dmesg`, "
+        "and for a locked table with `mariadb -e 'SHOW PROCESSLIST'`.",
+    )
+
+
+def _kill(address: str) -> Condition:
+    return Condition(
+        kind=Kind.GALERA_MEMBER_KILLED,
+        key=address,
+        severity=Severity.WARNING,
+        object=address,
+        sentence=f"The Galera member {address} held up all writes, so its watchdog killed it. It has started again.",
+        next_step="On its host, `journalctl -u sf-galera-watchdog` gives the cause, and `dmesg` shows a failing disk. "
+        "After the repair, `systemctl restart sf-galera-watchdog` ends this condition.",
+    )
+
+
+def _skewed_clocks(db: Database, members: Mapping[str, Member]) -> Iterator[Condition]:
+    for address, seconds in replication.clock_skews(members).items():
+        if seconds <= SKEW_SECONDS_MAX:
+            continue
+        skew = Condition(
+            kind=Kind.GALERA_CLOCK_SKEW,
+            key=address,
+            severity=Severity.WARNING,
+            object=address,
+            sentence=f"The clock of the Galera member {address} differs from the others by more than a second.",
+            next_step="Run `timedatectl` on its host, and repair the time service.",
+        )
+        if seconds > SKEW_BEGINS_SECONDS or skew.id in conditions.present(db):
+            yield skew
+
+
+def _find_redis(db: Database, url: str, devices: Mapping[str, FenceDevice]) -> list[Condition]:
+    with closing(connect(url)) as client:
+        found = redundancy.read(client)
+        servers = redundancy.lost_servers(found)
+        if found.only_server:
+            try:
+                ping(client)
+            except QueueUnavailable:
+                servers = [found.only_server]
+    sentinels = [address for address, view in found.sentinels.items() if view is None]
+    lost = [(Kind.REDIS_SERVER_LOST, f"{host}:{port}") for host, port in servers]
+    lost += [(Kind.REDIS_SENTINEL_LOST, f"{host}:{port}") for host, port in sentinels]
+    return _losses(db, devices, lost)
+
+
+def _losses(db: Database, devices: Mapping[str, FenceDevice], lost: list[tuple[Kind, str]]) -> list[Condition]:
+    if not lost:
+        return []
+    taken_out = planned.hosts_taken_out(db, devices, {replication.host_of(address) for _, address in lost})
+    losses = []
+    for kind, address in lost:
+        sentence, unit = _LOSSES[kind]
+        losses.append(
+            Condition(
+                kind=kind,
+                key=address,
+                severity=Severity.WARNING,
+                object=address,
+                sentence=sentence.format(address),
+                next_step=f"Check that its host is up. There, `journalctl -u {unit}` gives the cause.",
+                is_planned=replication.host_of(address) in taken_out,
+            )
+        )
+    return losses

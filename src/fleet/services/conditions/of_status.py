@@ -1,0 +1,48 @@
+"""Each "no" of `fleet status`, in a fleet that is meant to survive the loss of a host."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from fleet.ledger.nodes import maintenance_nodes
+from fleet.ledger.records.control_plane import conditions
+from fleet.model.condition import Condition, ConditionKind, Severity, as_sentence
+from fleet.model.fence_devices import FenceDevice
+from fleet.model.maintenance import IN_WAVE
+from fleet.services.base.context import Context
+from fleet.services.conditions import host_names
+from fleet.services.conditions.probes import Probe
+from fleet.services.monitoring.status.report import StatusReader
+
+PAUSE_SECONDS: Final = 30.0
+_UNTOUCHED_BY_MAINTENANCE: Final = frozenset({"backups"})  # a loss on another host has a condition of its own
+# These can say yes only because a wave has stopped a guest, or has a node down.
+_OF_RUNNING_GUESTS: Final = frozenset({"storage", "fencing", "room"})
+
+
+def probe(ctx: Context, devices: Mapping[str, FenceDevice]) -> Probe:
+    find = partial(_find, ctx, StatusReader(ctx))
+    return Probe({ConditionKind.CANNOT_LOSE_HOST}, partial(host_names.named, find, devices), PAUSE_SECONDS)
+
+
+def _find(ctx: Context, reader: StatusReader) -> Iterator[Condition]:
+    if not ctx.configuration().auto_evacuate:
+        return
+    is_host_taken_out = bool(maintenance_nodes.listing(ctx.database, IN_WAVE))
+    present = conditions.present(ctx.database) if is_host_taken_out else {}
+    for check in reader.read().checks:
+        if check.ok:
+            earlier = present.get(f"{ConditionKind.CANNOT_LOSE_HOST}:{check.subject}")
+            if earlier and check.subject in _OF_RUNNING_GUESTS:
+                yield replace(earlier, is_planned=True)
+            continue
+        details = "; ".join(problem.detail for problem in check.problems)
+        yield Condition(
+            kind=ConditionKind.CANNOT_LOSE_HOST,
+            key=check.subject,
+            severity=Severity.WARNING,
+            sentence=as_sentence(f"The fleet would not recover from the loss of a host ({check.subject}): {details}"),
+            next_step=" ".join(as_sentence(problem.next_step) for problem in check.problems),
+            is_planned=is_host_taken_out and check.subject not in _UNTOUCHED_BY_MAINTENANCE,
+        )

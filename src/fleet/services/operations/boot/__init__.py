@@ -1,0 +1,1 @@
+"""What any operation must check or renew before it boots a guest."""

@@ -1,0 +1,69 @@
+"""The gate before a guest boots, while a restored ledger may have it on the wrong node (`ledger/nodes/surveys.py`).
+
+| finding                                    | a start, a create or an evacuation | other work that boots the guest |
+|--------------------------------------------|------------------------------------|---------------------------------|
+| another node has a rival                   | fails                              | fails                           |
+| another node has not answered              | waits                              | fails                           |
+| the reconciler has not seen the load yet   | waits                              | fails                           |
+
+A rebuild of the ledger skips an instance with an open operation, so nothing waits for the rebuild. The gate reads only
+the ledger. It therefore holds for the workers of each release, and no silent node delays it.
+"""
+
+from typing import Final, NamedTuple
+
+from fleet.ledger.backup import loading
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import surveys
+from fleet.ledger.nodes.surveys import SurveyState
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import operations
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.lifecycle import OperationState
+from fleet.model.operation import WorkResult
+from fleet.model.waits import WAITS_FOR_SURVEY, DiskWait
+from fleet.services.operations.engine.held_operation import HeldOperation
+
+RETRY_SECONDS: Final = 3.0
+NOT_ASKED: Final = f"{WAITS_FOR_SURVEY}: sf-reconciler must first ask the nodes which guests they have"
+
+
+class Objection(NamedTuple):
+    reason: str
+    is_final: bool  # only the admin can end it
+
+
+def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
+    if loading.read(db).was_loaded:
+        return Objection(NOT_ASKED, is_final=False)
+    if not surveys.is_unconfirmed(db, instance.uuid):
+        return None
+    others = [node for node in surveys.unfinished(db) if node.node_id != instance.node_id]
+    for node in others:
+        if instance.uuid in node.rivals:
+            problem = f"node {node.name} has a newer copy of the guest than the ledger knows, as after a restore"
+            remedy = "the admin can record that with `fleet ctl rebuild-ledger`, or evacuate that node if it is dead"
+            return Objection(f"{problem}; {remedy}", is_final=True)
+    for node in others:
+        if node.survey is SurveyState.DUE:
+            problem = f"node {node.name} has not said whether it has the guest"
+            remedy = f"the admin can bring it back, or switch it off and run `fleet node evacuate {node.name} --fenced`"
+            return Objection(f"{WAITS_FOR_SURVEY}: {problem}; {remedy}", is_final=False)
+    return None
+
+
+def wait(operation: HeldOperation, reason: str) -> WorkResult:
+    """The wait uses up no attempt, and records an event only when its reason changes."""
+    stored = operations.get(operation.db, operation.leased.uuid)
+    is_new = stored is None or stored.error != reason
+    event = operation.event("operation waits", "warning", kind=str(operation.leased.kind), error=reason)
+    plan = Plan(events=(event,) if is_new else ())
+    operation.commit(
+        plan,
+        OperationState.PENDING,
+        error=reason,
+        waits_for=DiskWait.SURVEY,
+        retry_seconds=RETRY_SECONDS,
+        counted=False,
+    )
+    return WorkResult.WAITS

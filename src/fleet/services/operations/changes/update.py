@@ -1,0 +1,156 @@
+"""Changing an instance in place. It is no operation: the ledger commits it at once, and `agent/update.py` follows."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from fleet.ledger import updates
+from fleet.ledger.backup import loading
+from fleet.ledger.checks import address_list
+from fleet.ledger.nodes import node_registry, surveys
+from fleet.ledger.records.instance_queries import instance_names
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.updates import UpdateResult
+from fleet.model.errors import ConstraintsBroken, Forbidden, NodeNotFound
+from fleet.model.features import Feature
+from fleet.model.inheritance import outside_warnings
+from fleet.model.interfaces import held_addresses
+from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
+from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.rate_limits import LIMIT_FIELDS
+from fleet.model.request import parse_stored_request
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
+from fleet.services.operations.acceptance import require_accepted
+from fleet.services.operations.engine.submit import own_instance
+from fleet.services.operations.obstacles import Situation, When, require_machine
+from fleet.services.scheduling import misspellings, survival_proof
+from fleet.services.scheduling.place import Refusal
+
+TRIES_MAX: Final = 8
+PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
+BREAKS_NAMED_MAX: Final = 5
+# These decide where an evacuation can put the instance.
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds", "networks", *LIMIT_FIELDS}
+SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks only at its second boot, so reboot it"
+NEXT_START: Final = "the guest gets these settings at its next start or reboot"
+NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
+
+
+@dataclass(frozen=True, slots=True)
+class Updated:
+    instance: InstanceView
+    changed: Sequence[str]
+    warnings: Sequence[str]
+
+
+def update_instance(
+    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, by: str = ""
+) -> Updated | Refusal:
+    """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
+    db = ctx.database
+    instance = own_instance(db, uuid, namespace)
+    _require_allowed(instance, wanted, is_admin=namespace is None)
+    if wanted.fixed_addresses:
+        address_list.complete(db)
+    if wanted.snapshot_every_seconds:
+        require_accepted(OperationKind.SNAPSHOT, Situation(db, instance), When.EVER)
+    pin = wanted.placement.node
+    if pin and pin != instance.pin and node_registry.get(db, pin) is None:
+        nearest = misspellings.of_refusal(ctx, NodeNotFound.code, [pin], "", is_admin=namespace is None)
+        raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
+    if wanted.restart is RestartPolicy.ON_FAILURE:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.RESTART)
+    if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
+    if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
+        surveys.doubt(db, uuid)
+    with_rules = ctx.configuration().enforces_rules
+    for attempt in range(TRIES_MAX):
+        result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by)
+        if isinstance(result, UpdateResult):
+            break
+        ctx.sleep(ctx.uniform(0, PAUSE_SECONDS * 2**attempt))
+    else:
+        return Refusal("placement_busy", "others keep changing the nodes that the update must check", transient=True)
+
+    warnings = _in_words(result)
+    if result.breaks_constraints and not wanted.force:
+        more = len(warnings) - BREAKS_NAMED_MAX
+        named = [*warnings[:BREAKS_NAMED_MAX], *([f"and {more} more"] if more > 0 else [])]
+        remedy = "an update moves no guest; go ahead with --force, and a later migration follows the new constraints"
+        raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
+    if not RESTART_FIELDS.isdisjoint(result.changed):
+        warnings += survival_proof.warnings_of_update(ctx, result.before, result.after)
+    if not wanted.model_fields_set.isdisjoint({"placement_rules", "affinity"}):
+        request = parse_stored_request(result.after.request)
+        warnings += misspellings.tag_warnings(ctx, instance.namespace, request, refresh=True)
+    if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
+        warnings.append(NO_PANIC_DEVICE)
+    if "networks" in result.changed or "fixed_addresses" in result.changed:
+        warnings += _network_warnings(result)
+        warnings += outside_warnings(wanted.fixed_addresses, ctx.configuration().networks)
+    if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
+        warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
+    if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
+        ctx.fault("api_after_update_commit_before_wake")
+        _wake_worker(ctx, result.after)
+    return Updated(result.after, result.changed, warnings)
+
+
+def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, *, is_admin: bool) -> None:
+    if not wanted.model_fields_set.isdisjoint(LIMIT_FIELDS):
+        if not is_admin:
+            raise Forbidden("only the admin can change the rate limits of an instance")
+        require_machine(instance)
+    if wanted.is_for_admin and not is_admin:
+        raise Forbidden("only the admin can name addresses, or change a filter")
+    if wanted.names_interfaces:
+        require_machine(instance)
+
+
+def _network_warnings(result: UpdateResult) -> list[str]:
+    left = sorted(held_addresses(result.before.request) - held_addresses(result.after.request))
+    interfaces = result.after.request.get("interfaces", {})
+    warnings = []
+    for network, address in left:
+        if network not in interfaces:
+            warnings.append(f"it leaves {network}, and gives up {address}")
+        elif interfaces[network].get("filtered"):
+            warnings.append(f"it gives up {address} on {network}")
+        else:
+            warnings.append(f"it gives up {address} on {network}, which stays taken until fleet has booted it twice")
+    if "interfaces" not in result.before.request:
+        return [*warnings, SECOND_BOOT]
+    return warnings if result.before.shown_state == InstanceState.STOPPED else [*warnings, NEXT_START]
+
+
+def _in_words(result: UpdateResult) -> list[str]:
+    own = [f"{constraint} does not hold on its node {result.after.node}" for constraint in result.own_breaks]
+    others = [f"its tags break {broken.constraint} of instance {broken.name}" for broken in result.neighbour_breaks]
+    return own + others
+
+
+def _as_documents(result: UpdateResult) -> list[dict[str, str]]:
+    instance = result.before
+    own = [{"instance": instance.uuid, "name": instance.name, "rule": rule} for rule in result.own_breaks]
+    others = [
+        {"instance": broken.instance, "name": broken.name, "rule": broken.constraint}
+        for broken in result.neighbour_breaks
+    ]
+    return own + others
+
+
+def _wake_worker(ctx: Context, instance: InstanceView) -> None:
+    """Nothing repeats a lost wake-up. The worker also finds the new revision by itself, only later."""
+    node = node_registry.get(ctx.database, instance.node) if instance.node and not instance.external else None
+    if node is None or node.backend in WITHOUT_DRIVER:
+        return
+    # compat(0.1.0): its workers write no updates.
+    if node.worker is None or node.worker.get("updates"):  # a simulated node reports no abilities
+        ctx.wake(WakeUp(instance.uuid, node.node_id, instance.revision))

@@ -1,0 +1,1 @@
+"""New instances: single creates, batches, groups, forks, and the wait for capacity."""

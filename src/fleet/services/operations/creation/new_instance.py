@@ -1,0 +1,249 @@
+"""A new instance, from its checks to its response. Creates, forks and the wait queue share these steps."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final
+
+from fleet.ledger.capacity import locked_neighbours
+from fleet.ledger.plan import AddCharge, Outdated, Plan
+from fleet.ledger.records import images
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import instance_names
+from fleet.ledger.records.instances import NewInstance
+from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots.disk_snapshots import Reading
+from fleet.model import closed_pools
+from fleet.model.affinity import DEPRECATED_EVENT
+from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
+from fleet.model.ceilings import under_ceilings
+from fleet.model.descent import new_disk
+from fleet.model.errors import NoSuch
+from fleet.model.image import Image
+from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.neighbour_rules import warnings_of
+from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.request import (
+    NOT_FOR_PLACEMENT,
+    InstanceRequest,
+    PlacementRequest,
+    image_needs,
+    with_default_disk,
+    with_pools,
+    with_restart,
+)
+from fleet.queue.jobs import WakeUp
+from fleet.services.base.context import Context
+from fleet.services.base.declared_resources import drop_zero_amounts
+from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.operations.creation import addresses, joining
+from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
+from fleet.services.scheduling.admit import Planner
+from fleet.services.scheduling.auto_spawn import request_node
+from fleet.services.scheduling.decided import Applicant, Candidate
+from fleet.services.scheduling.place import Placed, Refusal, place
+
+NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
+AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
+
+
+@dataclass(frozen=True, slots=True)
+class Created:
+    uuid: str
+    node: str  # empty for a pending instance
+    decision_id: str
+    operation_id: str  # empty for a pending instance, and for an external one, whose caller creates the machine
+    state: str = InstanceState.CREATING
+    warnings: tuple[str, ...] = ()
+
+    def kept(self) -> dict[str, Any]:
+        """Return the response to a retry. compat(0.1.0): it reads this too, and knows no warnings."""
+        return {field.name: getattr(self, field.name) for field in fields(self) if field.name != "warnings"}
+
+
+def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
+    uuid = first["uuid"]
+    breaks = locked_neighbours.recorded(ctx.database, uuid)
+    recorded = (
+        *survival_proof.recorded_warnings(ctx, uuid),
+        *over_claim.recorded_warnings(ctx.database, uuid),
+        *nothing_to_boot.recorded_warnings(ctx.database, uuid),
+    )
+    return Created(**first, warnings=(*warnings_of(breaks), *recorded))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Creation:
+    """A new instance that has ids but no node yet."""
+
+    instance: NewInstance
+    applicant: Applicant
+    operation_id: str  # empty for an external instance
+    keyed: Keyed | None = None
+
+    @property
+    def uuid(self) -> str:
+        return self.instance.uuid
+
+    @property
+    def placed_state(self) -> InstanceState:
+        return InstanceState.CREATING if self.operation_id else InstanceState.RUNNING
+
+    def plan(self, on: Candidate, **payload: Any) -> Plan:
+        """Return the plan for one candidate. `payload` is added to the placement event."""
+        snapshot = self.instance.request.snapshot
+        return Plan(
+            charge=self.charge(on),
+            guards=on.guards,
+            key=None if self.keyed is None else (self.keyed, self.response(on.node).kept()),
+            instance=self.instance,
+            joins=joining.joins_on(on, self.instance.request),
+            operation=self.operation(on),
+            disk_snapshot=Reading(snapshot) if snapshot else None,
+            decision=on.decision,
+            events=self.events(on, **payload),
+            fault="api_after_node_guard_before_commit",
+        )
+
+    def charge(self, on: Candidate) -> AddCharge:
+        if self.instance.request.external:
+            return replace(on.charge, settled=True, settles_in_seconds=EXTERNAL_SETTLES_SECONDS)
+        return on.charge
+
+    def operation(self, on: Candidate) -> NewOperation | None:
+        if self.instance.request.external:
+            return None
+        return NewOperation(self.operation_id, OperationKind.CREATE, self.uuid, self.instance.namespace, on.node_id)
+
+    def events(self, on: Candidate, **payload: Any) -> tuple[Event, ...]:
+        request = self.instance.request
+        work = {"external": True} if request.external else {"operation": self.operation_id}
+        events = placed_event.of(self.uuid, on, request, placement_attempts=1, **work, **payload)
+        affinity = request.affinity_spec
+        if affinity is not None and affinity.deprecated:
+            events = (Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"), *events)
+        if nothing_to_boot.lacks_image(self.applicant.request, on.attributes):
+            events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning"),)
+        backend = on.attributes.backend
+        if not request.external and (backend in WITHOUT_DRIVER or on.attributes.awaits_worker()):
+            message = NOT_MADE if backend in WITHOUT_DRIVER else AWAITS_WORKER
+            events += (Event("instance", self.uuid, message, {"node": on.node, "backend": backend}, "warning"),)
+        return events
+
+    def response(self, node: str, warnings: tuple[str, ...] = ()) -> Created:
+        return Created(
+            uuid=self.uuid,
+            node=node,
+            decision_id=self.applicant.decision_id,
+            operation_id=self.operation_id,
+            state=self.placed_state,
+            warnings=warnings,
+        )
+
+
+def prepare(
+    ctx: Context,
+    namespace: str,
+    request: InstanceRequest,
+    image: Image | None = None,
+    keyed: Keyed | None = None,
+    *,
+    shakenfist_request: Mapping[str, Any] | None = None,
+    is_name_checked: bool = False,
+    **further: Any,
+) -> Creation:
+    """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
+    ctx.namespace_limits.require_few_errors(namespace)
+    request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
+    request = joining.resolved(ctx, namespace, request)
+    closed_pools.require_open_for(ctx.configuration(), namespace, request)
+    request = drop_zero_amounts(ctx.database, request)
+    addresses.require_free(ctx.database, request)
+    # The ledger checks the name under a lock, but a full fleet would refuse before that.
+    if request.unique_name and not is_name_checked:
+        instance_names.require_free(ctx.database, namespace, request.name)
+    return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, **further)
+
+
+def with_ids(
+    ctx: Context,
+    namespace: str,
+    request: InstanceRequest,
+    image: Image | None,
+    keyed: Keyed | None = None,
+    *,
+    shakenfist_request: Mapping[str, Any] | None = None,
+    **further: Any,
+) -> Creation:
+    """The request must have passed `prepare`."""
+    uuid = ctx.new_uuid()
+    instance = NewInstance(
+        uuid=uuid,
+        namespace=namespace,
+        request=request,
+        # Nodes never read the image of an external instance, so it may be removed.
+        image_id=None if image is None or request.external else image.id,
+        shakenfist_request=shakenfist_request,
+        descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
+        disk_ids=history.ids_after_create(ctx.database, uuid, request),
+    )
+    operation_id = "" if request.external else ctx.new_uuid()
+    placement = placement_request(namespace, request, image, **further)
+    applicant = Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid())
+    return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed)
+
+
+def place_new(ctx: Context, new: Creation, make_plan: Planner | None = None) -> Created | Refusal:
+    ctx.fault("api_before_decide")
+    placed = place(ctx, new.applicant, make_plan or new.plan)
+    if isinstance(placed, Placed):
+        return finish(ctx, new, placed)
+    if isinstance(placed, Outdated):
+        raise NoSuch("snapshot" if placed.what == "snapshot" else "namespace")  # it has just been deleted
+    if "network_access" in placed.counts:  # the record may be newer than the first check
+        joining.resolved(ctx, new.instance.namespace, new.instance.request)
+    placed_event.log_refused(new.uuid, new.instance.namespace, placed)
+    if placed.code == "out_of_capacity" and placed.frame is not None and not new.instance.request.make_room:
+        request_node(ctx, new.applicant.request, placed.frame)
+    return replace(placed, extra={**placed.extra, "instance_uuid": new.uuid})
+
+
+def finish(ctx: Context, new: Creation, placed: Placed) -> Created:
+    """After the COMMIT: wake the node's worker, and return the response."""
+    ctx.fault("api_after_commit_before_wake")
+    if new.operation_id:
+        ctx.wake(WakeUp(new.operation_id, placed.node_id))
+    request = new.applicant.request
+    nodes = placed.nodes
+    warnings = placed.warnings + misspellings.image_warnings(ctx, request, nodes)
+    if placed.node_id in nodes.by_id:
+        warnings += nothing_to_boot.warnings(request, nodes.attributes[nodes.by_id[placed.node_id]])
+    return new.response(placed.node, warnings)
+
+
+def placement_request(
+    namespace: str, request: InstanceRequest, image: Image | None, **further: Any
+) -> PlacementRequest:
+    """Return the placement request. It is stored with the decision, so keys and user data are left out."""
+    return PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
+
+
+def image_of(ctx: Context, name: str) -> Image | None:
+    return images.get(ctx.database, name) if name else None
+
+
+def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[InstanceRequest, Image | None]:
+    """Return the request as it is stored, and the image that it names or that its snapshot came from."""
+    request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
+    if request.snapshot:
+        sized, image = catalogue.completed_request(ctx.database, namespace, request)
+    else:
+        image = image_of(ctx, request.image)
+        sized = with_default_disk(request, image)
+    return with_cluster_defaults(ctx, sized), image
+
+
+def with_cluster_defaults(ctx: Context, request: InstanceRequest) -> InstanceRequest:
+    """They apply once. The stored request has the result, so a later change of a setting changes no instance."""
+    config = ctx.configuration()
+    return with_restart(with_pools(request, config.new_disks_pool), config.default_restart)

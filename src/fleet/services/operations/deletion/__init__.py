@@ -1,0 +1,1 @@
+"""Deleting an instance, and removing what it has left on a node."""

@@ -1,0 +1,1 @@
+"""What all operations share: queueing, leases, waits, cancel, retry and undo."""

@@ -1,0 +1,74 @@
+"""What the ledger keeps of a node's report about a guest, and what follows from these facts."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.records.instances import InstanceView
+from fleet.model import cpu_features
+from fleet.model.features import Feature
+from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
+from fleet.model.image import Firmware, Image
+from fleet.model.labels import is_label
+from fleet.model.network import NETWORKS_MAX
+
+FACT_LENGTH_MAX: Final = 100  # of each text and list
+SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
+UTC_OFFSET_SECONDS_MAX: Final = 86_400
+
+
+def has_own_disk(instance: InstanceView) -> bool:
+    """Whether its disk comes from a snapshot, and so has no base. Before the node's first report, the request says."""
+    if not instance.guest:
+        return "snapshot" in instance.request
+    return Feature.SNAPSHOTS in instance.guest.get("features", ())
+
+
+def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
+    if Feature.UEFI in instance.guest.get("features", ()):
+        return Firmware.UEFI
+    if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
+        return Firmware.BIOS
+    return image.firmware if image else Firmware.BIOS
+
+
+def facts_with_disk(facts: Mapping[str, Any], *, own_disk: bool) -> Mapping[str, Any]:
+    """Return a guest's facts after its disk was replaced. A move must know this even if the node could not report."""
+    features = {*facts.get("features", ())} - {Feature.SNAPSHOTS}
+    if own_disk:
+        features.add(Feature.SNAPSHOTS)
+    if features == {*facts.get("features", ())}:
+        return facts
+    return {**facts, "features": [feature.value for feature in Feature if feature in features]}
+
+
+def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
+    """Drop what is no address and cut what is too long: a guest can influence these values.
+
+    The report itself is not refused, because it also ends an operation.
+    """
+    if guest is None:
+        return None
+    ports = list(valid_ports(guest.ports).items())
+    facts: dict[str, Any] = {
+        "machine": guest.machine[:FACT_LENGTH_MAX],  # an overlong one would make the guest impossible to move
+        "addresses": valid_addresses(guest.addresses)[:FACT_LENGTH_MAX],
+        "ports": dict(ports[:FACT_LENGTH_MAX]),
+    }
+    if guest.macs is not None:
+        facts["macs"] = valid_macs(guest.macs)
+    if guest.networks:
+        facts["networks"] = [name for name in guest.networks[:NETWORKS_MAX] if is_label(name)]
+    if guest.host_name:
+        facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
+    if guest.seed_utc_offset_seconds is not None and abs(guest.seed_utc_offset_seconds) <= UTC_OFFSET_SECONDS_MAX:
+        facts[SEED_OFFSET] = guest.seed_utc_offset_seconds
+    if guest.features:
+        facts["features"] = [feature.value for feature in Feature if feature in guest.features]
+    if guest.cpu_features:
+        facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
+    if guest.panic_device:
+        facts["panic_device"] = True
+    if guest.io_thread:
+        facts["io_thread"] = True
+    return facts

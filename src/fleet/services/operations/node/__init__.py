@@ -1,0 +1,1 @@
+"""A node's reports, and the questions to it, outside any operation."""

@@ -1,0 +1,49 @@
+"""A worker's report, whose answer has all that it needs between operations. Its side is `agent/node_report.py`."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from fleet.hypervisor.contract import Abilities
+from fleet.ledger.nodes import outages, report_state
+from fleet.ledger.records import instances
+from fleet.ledger.records.instance_queries import sleepy
+from fleet.model.guest import Guest
+from fleet.model.idleness import AwakeInstance
+from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.operations.node.guests import report_worker
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportAnswer:
+    node_id: int
+    registered_at_us: int
+    abilities_digest: str  # of the stored ones
+    guests_digest: str
+    guests: Sequence[Guest] | None  # None: the worker has them already
+    awake: Sequence[AwakeInstance]
+    needs_comparison: bool  # even if the node has a domain for each of its guests, and no other
+
+
+@node_call("nodes.report")
+def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities | None) -> ReportAnswer | None:
+    """`guests_digest` is that of the last answer. None: the node is not registered."""
+    scope.require(node)
+    if abilities is not None:
+        scope.call(report_worker, node, abilities)
+    found = report_state.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
+    if found is None:
+        return None
+    if found.is_presumed_down:
+        outages.record_sign_of_life(scope.db, node)
+    guests = None if found.guests_digest == guests_digest else instances.guests(scope.db, node)
+    # The digest misses the changes of a guest without a charge. So none is sent until a comparison has charged it.
+    lacks_charge = any(guest.uuid not in found.charged_uuids for guest in guests or ())
+    return ReportAnswer(
+        node_id=found.node_id,
+        registered_at_us=found.registered_at_us,
+        abilities_digest=found.abilities_digest,
+        guests_digest="" if lacks_charge else found.guests_digest,
+        guests=guests,
+        awake=sleepy.awake(scope.db, [found.node_id]) if found.runs_sleepy_guest else [],
+        needs_comparison=found.needs_comparison or lacks_charge,
+    )

@@ -1,0 +1,1 @@
+"""Start, stop, reboot, sleep, the restart after a crash, and the rescue."""

@@ -1,0 +1,1 @@
+"""Taking and restoring snapshots. Their store is `services/disk_snapshots`."""

@@ -1,0 +1,344 @@
+"""Taking a disk snapshot: the request, and the reports of its node. Their side is `agent/snapshot.py`.
+
+| step                 | leaves                                      | after a crash, the next attempt          |
+|----------------------|---------------------------------------------|------------------------------------------|
+| request              | the row, in state `creating`                |                                          |
+| `begin`, the copy    | a compressed file on the node               | copies again                             |
+| `room`, meanwhile    | if it refuses: the size, in the schedule    |                                          |
+| `reserve`            | its size in the row, within the limit       | releases that, and copies again          |
+| upload               | files in the store's folder `incoming`      | removes them, and copies again           |
+| `done`: the manifest | a complete snapshot in the store            | only commits it                          |
+| `done`: the commit   | the state `ready`; the rotation follows     |                                          |
+
+If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
+from typing import Annotated, Final
+
+from pydantic import Field
+
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import images, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots import disk_snapshots, history_clock, snapshot_schedules
+from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
+from fleet.model.data_disks import DiskName
+from fleet.model.descent import certain_after
+from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import ROOT
+from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
+from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
+from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
+from fleet.model.operation_params import SnapshotParams
+from fleet.model.sizes import Size
+from fleet.model.units import MIB
+from fleet.services.base.calls import Lane
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.disk_snapshots import catalogue, checks, history, limits
+from fleet.services.disk_snapshots.sharing import proven_store, unless_hanging
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
+from fleet.services.operations.acceptance import read_situation, require_accepted
+from fleet.services.operations.engine.guest_facts import firmware_of
+from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call
+from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, settled_sizes, submit
+from fleet.services.operations.obstacles import When, unconfirmed_problem
+from fleet.telemetry import get_logger, logged_errors
+
+DEADLINE_SECONDS: Final = 3600
+DEADLINE_SECONDS_PER_GB: Final = 120
+NAME_KEPT_CHARACTERS: Final = 40  # of the instance's name; leaves room for the time and a part of the uuid
+COPIES_MAX: Final = 2  # concurrent snapshots on one node; its guests need the disk and the CPUs too
+VARIABLES_BYTES_MAX: Final = 128 * MIB  # those of arm64 have 64 MiB
+
+FileBytes = Annotated[int, Field(ge=1)]
+Sha256 = Annotated[str, Field(pattern="^([0-9a-f]{64})?$")]
+
+_log = get_logger(__name__)
+
+
+# The request
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotRequested:
+    uuid: str
+    name: str
+    instance_uuid: str
+    operation_id: str
+    state: str = DiskSnapshotState.CREATING
+
+
+def take_snapshot(
+    ctx: Context, uuid: str, namespace: str | None, name: str | None, retry_key: RetryKey | None = None, *, by: str = ""
+) -> SnapshotRequested:
+    def make(keyed: Keyed | None) -> SnapshotRequested:
+        require_accepted(OperationKind.SNAPSHOT, read_situation(ctx.database, uuid, namespace), When.EVER)
+        return queue_snapshot(ctx, uuid, name=name, store=proven_store(ctx), keyed=keyed, by=by)
+
+    return once(ctx.database, retry_key, make, lambda first: SnapshotRequested(**first), status=202)
+
+
+def queue_snapshot(
+    ctx: Context,
+    uuid: str,
+    *,
+    name: str | None = None,
+    scheduled: bool = False,
+    store: DiskSnapshotStore | None = None,
+    keyed: Keyed | None = None,
+    by: str = "",
+) -> SnapshotRequested:
+    """The reconciler has no `store`, so the room for its snapshots is first checked in `begin`."""
+    for _ in range(TRIES_MAX):
+        situation = read_situation(ctx.database, uuid, None)
+        require_accepted(OperationKind.SNAPSHOT, situation)
+        instance = situation.instance
+        queue = situation.queue
+        snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, scheduled=scheduled)
+        if store is None:
+            limits.require_maximum(ctx, snapshot)
+        else:
+            limits.require_room(ctx, store, snapshot)
+        requested = SnapshotRequested(snapshot.uuid, snapshot.name, uuid, snapshot.operation_uuid)
+        plan = replace(_plan(snapshot, instance, queue, by), key=(keyed, asdict(requested)) if keyed else None)
+        if submit(ctx, plan, "api_after_snapshot_commit_before_wake"):
+            return requested
+    raise Conflict(CONTENDED)
+
+
+def deadline_seconds(disk_gb: int) -> int:
+    return DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * disk_gb
+
+
+def _new_snapshot(
+    ctx: Context, instance: InstanceView, size: Size, name: str | None, *, scheduled: bool
+) -> DiskSnapshot:
+    db = ctx.database
+    uuid = ctx.new_uuid()
+    now = datetime.fromtimestamp(now_us(db) / 1e6, UTC)
+    chosen = name or f"{instance.name[:NAME_KEPT_CHARACTERS]}-{now:%Y%m%d-%H%M%S}"
+    if disk_snapshots.listing(db, instance.namespace, 1, name=chosen):
+        if name:
+            raise NameTaken(f"namespace {instance.namespace} has a snapshot named {name}; choose another name")
+        chosen = f"{chosen}-{uuid[-6:]}"
+    return DiskSnapshot(
+        uuid=uuid,
+        name=chosen,
+        namespace=instance.namespace,
+        instance_uuid=instance.uuid,
+        instance_name=instance.name,
+        operation_uuid=ctx.new_uuid(),
+        cpus=size.cpus,
+        memory_mb=size.memory_mb,
+        disk_gb=size.disk_gb,
+        pool=instance.pool,
+        data_disks=instance.data_disks,
+        image=instance.image,
+        image_id=instance.image_id,
+        firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
+        scheduled=scheduled,
+        rotating=scheduled,
+    )
+
+
+def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str) -> Plan:
+    assert instance.node_id is not None
+    copied_gb = sum(disk.size_gb for disk in instance.disks if disk.snapshot)
+    operation = NewOperation(
+        uuid=snapshot.operation_uuid,
+        kind=OperationKind.SNAPSHOT,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=instance.node_id,
+        step=SCHEDULED if snapshot.scheduled else "",
+        known=[earlier.uuid for earlier in queue],
+        params=SnapshotParams(snapshot=snapshot.uuid).stored(),
+        deadline_seconds=deadline_behind(queue, deadline_seconds(copied_gb)),
+    )
+    payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
+    return Plan(
+        changes=(InstanceChange(uuid=instance.uuid, states=POWERED, on_node=instance.node_id),),
+        operation=operation,
+        disk_snapshot=Adding(snapshot),
+        events=(Event("instance", instance.uuid, "instance snapshot requested", payload, by=by),),
+    )
+
+
+# The reports of the node. They use the store, so they run in the API even for a worker that has `DATABASE_URL`.
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotJob:
+    disks: tuple[str, ...]  # the names of those to copy
+
+
+def being_taken(operation: HeldOperation) -> DiskSnapshot:
+    snapshot = disk_snapshots.get(operation.db, SnapshotParams.of(operation.leased.params).snapshot)
+    if snapshot is None or snapshot.state is not DiskSnapshotState.CREATING:
+        raise OperationLeaseLost
+    return snapshot
+
+
+@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
+    """The worker has removed what an earlier attempt left on the node.
+
+    compat(0.2.0): its workers know no job, so None stands for that of an instance without data disks.
+    """
+    operation.require_charge()
+    leased = operation.leased
+    snapshot = being_taken(operation)
+    try:
+        store = proven_store(operation.ctx)
+        if store.has(snapshot.uuid):
+            return _complete(operation, store.manifest(snapshot.uuid).snapshot)
+        store.remove_incoming(snapshot.uuid)
+        # A schedule would otherwise repeat a copy that did not fit every few minutes.
+        needed_bytes = snapshot_schedules.needed_bytes(operation.db, leased.instance_uuid) if snapshot.scheduled else 0
+        limits.require_room(operation.ctx, store, snapshot, needed_bytes)
+    except Conflict as error:
+        return operation.end(*operation.ending(error.detail))
+    if interruption := operation.interruption():
+        return operation.end(interruption.state, interruption.reason)
+    if leased.attempts > leased.attempts_max:
+        return operation.end(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
+    if operation.is_blocked():
+        return operation.wait_while(operation.is_blocked)
+    instance = operation.instance()
+    if instance is None or instance.state not in {*POWERED, InstanceState.DELETING}:
+        return operation.end(OperationState.FAILED, "its instance has no guest")
+    if problem := unconfirmed_problem(instance, ()):
+        return operation.end(OperationState.FAILED, problem)
+    if operations.running_before(operation.db, leased) >= COPIES_MAX:
+        return operation.wait("waits for other snapshots on its node")
+    # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `done` records.
+    size = instance.sizes.current._replace(disk_gb=instance.disk_gb)
+    stored = history.descent_of(operation.db, instance)
+    taken_at_us = history_clock.next_moment_us(operation.db, instance.uuid)
+    descent = certain_after(stored.descent, taken_at_us - 1)
+    if descent != stored.descent:
+        change = operation.change(as_of_us=instance.updated_at_us, descent=replace(stored, descent=descent))
+        submit(operation.ctx, Plan(changes=(change,)))
+    snapshot = replace(
+        snapshot,
+        taken_at_us=taken_at_us,
+        descent=descent,
+        pool=instance.pool,
+        data_disks=instance.data_disks,
+        data_contents={},
+        **size._asdict(),
+    )
+    if instance.data_disks:
+        snapshot = replace(snapshot, disk_ids=instance.disk_ids)
+    disk_snapshots.begin_copy(operation.db, snapshot)
+    return SnapshotJob(tuple(disk.name for disk in snapshot.disks)) if instance.data_disks else None
+
+
+@operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**63)]) -> int:
+    """Return how many bytes the copy may have now, or raise Conflict if it has more already. Nothing is reserved."""
+    ctx = operation.ctx
+    snapshot = being_taken(operation)
+    store = proven_store(ctx)
+    with _noting_refusal(operation, size_bytes):
+        return limits.require_room(ctx, store, snapshot, size_bytes)
+
+
+@operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def reserve(
+    operation: HeldOperation,
+    size_bytes: FileBytes,
+    variables_size_bytes: Annotated[int, Field(ge=0, le=VARIABLES_BYTES_MAX)],
+    data_size_bytes: Mapping[DiskName, FileBytes] | None = None,
+) -> None:
+    """Allow uploads of exactly these sizes, or raise Conflict."""
+    ctx = operation.ctx
+    snapshot = replace(being_taken(operation), variables_size_bytes=variables_size_bytes)
+    sizes = {ROOT: size_bytes, **(data_size_bytes or {})}
+    if sizes.keys() != snapshot.disk_contents.keys():
+        problem = f"the node has copied the disks {', '.join(sizes)} instead of {', '.join(snapshot.disk_contents)}"
+        raise Conflict(f"{problem}; upgrade its worker and all control hosts")
+    sized = snapshot.with_contents({name: Content(size) for name, size in sizes.items()})
+    checks.require_plausible_sizes(sized)
+    store = proven_store(ctx)
+    with _noting_refusal(operation, sized.stored_bytes):
+        limits.reserve(ctx, store, sized)
+
+
+@contextmanager
+def _noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[None]:
+    try:
+        yield
+    except Conflict:
+        snapshot_schedules.note_need(operation.db, operation.leased.instance_uuid, needed_bytes)
+        raise
+
+
+@operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def done(
+    operation: HeldOperation,
+    sha256: Sha256,
+    variables_sha256: Sha256,
+    *,
+    frozen: bool,
+    data_sha256: Mapping[DiskName, Sha256] | None = None,
+) -> WorkResult:
+    """The digests are those that the node has computed. Raises Conflict if the store has no such uploads."""
+    reserved = being_taken(operation)
+    digests = {ROOT: sha256, **(data_sha256 or {})}
+    contents = {
+        name: replace(content, sha256=digests.get(name, "")) for name, content in reserved.disk_contents.items()
+    }
+    snapshot = replace(
+        reserved.with_contents(contents),
+        state=DiskSnapshotState.READY,
+        variables_sha256=variables_sha256,
+        frozen=frozen,
+    )
+    store = proven_store(operation.ctx)
+    if not store.has(snapshot.uuid):
+        if interruption := operation.interruption():
+            store.remove_incoming(snapshot.uuid)
+            return operation.end(interruption.state, interruption.reason)
+        snapshot = checks.checked_uploads(store, snapshot)
+        store.publish(Manifest.of(snapshot, catalogue.image_of(operation.db, snapshot)))
+    return _complete(operation, store.manifest(snapshot.uuid).snapshot)
+
+
+def _complete(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
+    ctx = operation.ctx
+    event = operation.event(
+        "instance snapshot taken",
+        snapshot=snapshot.uuid,
+        name=snapshot.name,
+        size_bytes=snapshot.stored_bytes,
+        frozen=snapshot.frozen,
+    )
+    try:
+        operation.settle(Plan(disk_snapshot=Completing(snapshot), events=(event,)))
+    except OperationLeaseLost:
+        if disk_snapshots.get(operation.db, snapshot.uuid) is None:  # otherwise another attempt completes it
+            disk_snapshots.abandon(operation.db, snapshot.uuid)
+        raise
+    if snapshot.scheduled:
+        with logged_errors(_log, "snapshot.not_rotated", instance_id=snapshot.instance_uuid):  # the next one does it
+            catalogue.rotate(ctx, snapshot.instance_uuid)
+    return WorkResult.DONE
+
+
+@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    uuid = SnapshotParams.of(operation.leased.params).snapshot
+    result = operation.end(*operation.ending(error))
+    with logged_errors(_log, "snapshot.files_left", snapshot=uuid):
+        unless_hanging(lambda: DiskSnapshotStore(operation.ctx.settings).remove_incoming(uuid))
+    return result

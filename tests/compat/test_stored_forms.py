@@ -1,0 +1,77 @@
+"""The types of `params` and `details` read what each release has stored, and write the same."""
+
+import json
+import sqlite3
+from contextlib import closing
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fleet.model import operation_params, task_params
+from fleet.model.disk_change import CHANGE_KINDS, DiskChange
+from fleet.model.maintenance import Options
+from fleet.model.stored_form import StoredForm
+from tests.compat import baseline_files
+
+# The first release stored neither tasks nor parameters.
+_, *BASELINES = baseline_files.matching("*-sqlite.sql")
+DOCUMENTS = """
+    WITH named AS (SELECT id, details, params,
+        CASE WHEN kind = 'drain' AND node = '' THEN 'maintenance' ELSE kind END AS kind FROM tasks)
+    SELECT kind, params FROM operations WHERE params IS NOT NULL
+    UNION ALL SELECT kind || ' details', details FROM named
+    UNION ALL SELECT kind || ' params', params FROM named
+    UNION ALL SELECT kind || ' move', m.details FROM task_moves m JOIN named ON named.id = m.task_id
+        WHERE m.details <> '{}'
+"""
+FORMS: dict[str, type[StoredForm]] = {
+    "clean": operation_params.CleanParams,
+    "evacuate": operation_params.EvacuationParams,
+    "fork": operation_params.ForkParams,
+    "migrate": operation_params.MigrationParams,
+    "move_disk": operation_params.DiskMoveParams,
+    "repair_disks": operation_params.RepairParams,
+    "rescue": operation_params.RescueParams,
+    "resize": operation_params.ResizeParams,
+    "restore": operation_params.RestoreParams,
+    "snapshot": operation_params.SnapshotParams,
+    "stop": operation_params.PowerParams,
+    "drain details": task_params.DrainDetails,
+    "drain params": task_params.DrainParams,
+    "evacuate details": task_params.EvacuationDetails,
+    "evacuate params": task_params.EvacuationTaskParams,
+    "evacuate move": task_params.VerdictDetails,
+    "maintenance details": Options,
+    "maintenance params": task_params.MaintenanceParams,
+    "rebalance details": task_params.ReliefDetails,
+    "rebalance params": task_params.RebalanceParams,
+}
+
+
+def as_json(document: dict[str, Any]) -> Any:
+    return json.loads(json.dumps(document))
+
+
+@pytest.mark.parametrize("baseline", BASELINES, ids=lambda path: path.name)
+def test_documents_of_a_release_make_the_round_trip(baseline: Path) -> None:
+    with closing(sqlite3.connect(":memory:")) as ledger:
+        ledger.executescript(baseline_files.read(baseline))
+        rows = ledger.execute(DOCUMENTS).fetchall()
+    assert rows
+    for kind, text in rows:
+        stored = json.loads(text)
+        if kind in CHANGE_KINDS:  # an older disk lacks options that have come since
+            written = DiskChange.of(stored).stored(None)
+            assert written["disk"].items() >= stored["disk"].items()
+            assert {**written, "disk": stored["disk"]} == stored
+            continue
+        is_resize = kind == "migrate" and operation_params.ResizeParams.are_in(stored)
+        form = FORMS["resize" if is_resize else kind].of(stored)
+        assert form.stored() == stored, kind
+        # Without its origin, each value passes through its field.
+        rebuilt = as_json(replace(form, _origin=None).stored())
+        assert rebuilt.items() >= stored.items(), kind
+        always = {field.name for field in fields(form) if field.metadata.get("always")}
+        assert rebuilt.keys() - stored.keys() <= always | {"restarted"}, kind

@@ -1,0 +1,175 @@
+"""The role's script sf-firewall, with a real libvirtd and real frames, in namespaces of their own."""
+
+import os
+import select
+import subprocess
+import threading
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import psutil
+import pytest
+
+from fleet.hypervisor.libvirt.xml.filters import FILTERS, filter_xml, put_filter
+from fleet.model.interfaces import Interface
+from tests.deploy.roots import PLAYBOOKS
+from tests.hypervisor.libvirt_driver import load_binding
+from tests.hypervisor.system_libvirt import system_libvirt
+from tests.hypervisor.taps import in_network_of, open_tap, udp
+from tests.provision import IPTABLES, NFT, required
+from tests.servers import wait_until
+
+pytestmark = pytest.mark.system
+
+SCRIPT = PLAYBOOKS / "roles/sf_hypervisor/files/sf-firewall"
+NAT = "<network><name>nat</name><forward/><dns enable='no'/><ip address='198.51.100.1' prefix='24'/></network>"
+NAT_RULES = "for table in filter nat mangle; do iptables -t $table -S; done"
+FILTER_RULES = "ebtables-save -t nat | sed /^#/d"  # `ebtables -L` rewrites rules, and so races with libvirt
+OWNER = "<owner><name>web</name><uuid>8d1c7b1e-0000-4000-8000-000000000001</uuid></owner>"
+MAC = "0e:00:00:00:00:01"
+OWN = "192.0.2.10"
+FORGED = udp(MAC, "192.0.2.11")
+SECONDS_MAX = 60
+
+
+class Host:
+    """The tap `guest` is filtered, and `peer` is on the same bridge."""
+
+    def __init__(self, pid, connection, folder, stack):
+        self.folder = folder
+        self.problem = folder / "run/sf-firewall/problem"
+        self._enter = ["nsenter", "--target", str(pid), "--net", "--mount"]
+        self.libvirtd = next(one for one in psutil.Process(pid).children(recursive=True) if one.name() == "libvirtd")
+        self.run("ip link add br0 up type bridge")
+        self.guest, self.peer = in_network_of(pid, lambda: [open_tap(name, "br0") for name in ("guest", "peer")])
+        stack.callback(os.close, self.guest)
+        stack.callback(os.close, self.peer)
+        connection.networkCreateXML(NAT)
+        for name in FILTERS:
+            connection.nwfilterDefineXML(filter_xml(name))
+        binding = ET.fromstring(f"<filterbinding>{OWNER}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
+        put_filter(binding, Interface(mac=MAC, addresses=(f"{OWN}/24", "2001:db8::10/64"), filtered=True))
+        connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
+        self.nat_rules = self.run(NAT_RULES)
+        self.filter_rules = self.run(FILTER_RULES)
+        assert "MASQUERADE" in self.nat_rules
+        assert OWN in self.filter_rules
+
+    def run(self, script):
+        return subprocess.check_output([*self._enter, "sh", "-ec", script], text=True)
+
+    def let_libvirtd_reload(self, *, works):
+        """There is no systemd here. libvirtd's unit reloads with this signal."""
+        systemctl = self.folder / "systemctl.new"
+        systemctl.write_text(f"#!/bin/sh\n{f'kill -HUP {self.libvirtd.pid}' if works else 'exit 1'}\n")
+        systemctl.chmod(0o755)
+        systemctl.replace(self.folder / "systemctl")
+
+    @contextmanager
+    def watched(self):
+        self.let_libvirtd_reload(works=True)
+        environment = {"PATH": f"{self.folder}:/usr/sbin:/usr/bin"}
+        with subprocess.Popen([*self._enter, SCRIPT], env=environment) as watcher:
+            try:
+                gate = "nft list table bridge fleet_gate 2>&1 || true"
+                wait_until(lambda: "drop" in self.run(gate), seconds=SECONDS_MAX, what="the gate")
+                yield watcher
+            finally:
+                watcher.terminate()
+
+    def is_reloading(self):
+        for thread in Path(f"/proc/{self.libvirtd.pid}/task").iterdir():
+            with suppress(OSError):  # it has ended
+                if (thread / "comm").read_text() == "daemon-reload\n":
+                    return True
+        return False
+
+    def wait_for_rules(self):
+        wait_until(lambda: self.run(NAT_RULES) == self.nat_rules, seconds=SECONDS_MAX, what="the rules of NAT")
+        # libvirtd replaces the filter after the NAT. A flush in between makes it remove the copy that is put back.
+        wait_until(lambda: not self.is_reloading(), seconds=SECONDS_MAX, what="the end of the reload")
+        wait_until(lambda: self.run(FILTER_RULES) == self.filter_rules, seconds=SECONDS_MAX, what="the filter")
+
+    def arrivals(self):
+        while select.select([self.peer], [], [], 0)[0]:
+            yield os.read(self.peer, 2000)
+
+    def passes(self, frame):
+        """The kernel bridges a frame within the call that writes it."""
+        os.write(self.guest, frame)
+        return frame in list(self.arrivals())
+
+    @contextmanager
+    def forging(self):
+        """Send forged frames all the time, and require that none passes."""
+        stop = threading.Event()
+        results = [self.passes(FORGED)]
+
+        def forge():
+            while not stop.wait(0.001):
+                results.append(self.passes(FORGED))
+
+        thread = threading.Thread(target=forge)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            thread.join()
+        assert set(results) == {False}
+
+
+@pytest.fixture
+def host(host_packages, hosts_folder):
+    required(IPTABLES)
+    required(NFT)
+    with system_libvirt(host_packages, hosts_folder) as (process, uri), ExitStack() as stack:
+        yield Host(process.pid, load_binding(host_packages).open(uri), hosts_folder, stack)
+
+
+def test_rules_return_after_flushes_and_no_forged_frame_passes_meanwhile(host):
+    with host.watched():
+        host.run("ebtables -t nat -F; iptables -t nat -F")
+        host.wait_for_rules()
+
+        for flushes in (
+            "nft flush ruleset",
+            "nft flush ruleset; nft flush ruleset",  # as in a restart of nftables.service
+            "nft flush table bridge fleet_pass",  # last, because no missing rule shows its reload
+        ):
+            with host.forging():
+                host.run(flushes)
+                host.wait_for_rules()
+            wait_until(lambda: host.passes(udp(MAC, OWN)), seconds=SECONDS_MAX, what="own frames pass")
+
+        wait_until(lambda: not host.problem.exists(), seconds=SECONDS_MAX, what="the end of a slow repair's report")
+
+    assert "fleet" not in host.run("nft list tables")
+
+
+def test_filter_returns_without_libvirtd_and_lost_nat_is_reported_until_it_returns(host):
+    with host.watched():
+        host.let_libvirtd_reload(works=False)
+        with host.forging():
+            host.run("nft flush ruleset")
+            wait_until(host.problem.exists, seconds=SECONDS_MAX, what="the report")
+        assert host.problem.read_text().startswith("libvirt's network nat has lost its NAT")
+        assert host.passes(udp(MAC, OWN))
+
+        host.let_libvirtd_reload(works=True)
+
+        wait_until(lambda: not host.problem.exists(), seconds=SECONDS_MAX, what="the end of the report")
+        host.wait_for_rules()
+
+
+def test_crash_cuts_no_guest_off_and_the_next_start_repairs(host):
+    with host.watched() as watcher:
+        watcher.kill()
+        watcher.wait()
+        host.run("nft flush ruleset")
+        assert host.passes(FORGED)
+
+    with host.watched():
+        host.wait_for_rules()
+        assert not host.passes(FORGED)

@@ -1,0 +1,122 @@
+"""Disk snapshots through the command line, a real API and a real worker that has only its node's token."""
+
+import hashlib
+import io
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fleet.model.units import GIB
+from fleet.storage.formats.image_file import read_facts
+from tests.support.api.served import Fleet, Served, clean_environment
+from tests.support.programs.forked_daemons import ForkedDaemon
+
+pytestmark = pytest.mark.system
+
+
+@pytest.fixture
+def served(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Served]:
+    with Served(tmp_path, mariadb_url, redis_url, workers=1) as running:
+        yield running
+
+
+@pytest.fixture(params=["token", "database"])
+def worker(request: pytest.FixtureRequest, served: Served, tmp_path: Path) -> Iterator[None]:
+    """Its own `SNAPSHOTS_PATH` is not the store, so every byte must pass through the API."""
+    served.node("n1")
+    with served.admin() as admin:
+        (tmp_path / "token").write_text(admin.post("/nodes/n1/token").json()["token"])
+    settings = {
+        "REDIS_URL": served.redis_url,
+        "API_URL": served.url,
+        "NODE_NAME": "n1",
+        "NODE_BACKEND": "simulated",
+        "NODE_TOKEN_FILE": tmp_path / "token",
+        "INSTANCES_PATH": tmp_path / "instances",
+        "BLOBS_PATH": tmp_path / "node-blobs",
+        "SNAPSHOTS_PATH": tmp_path / "unused",
+    }
+    if request.param == "database":
+        settings["DATABASE_URL"] = served.database_url
+    config = tmp_path / "node.config"
+    config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+    process = ForkedDaemon(
+        "worker", "--config", config, environment=clean_environment(), log=config.with_suffix(".log")
+    )
+    yield
+    process.kill()
+    process.wait()
+    assert not (tmp_path / "unused").exists()
+
+
+class Keyboard(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def done(command: str):
+        ended = fleet(*command.split(), "--json")
+        assert ended.code == 0, ended
+        return ended.json
+
+    def refused(command: str) -> str:
+        ended = fleet(*command.split())
+        assert ended.code == 1, ended
+        return " ".join(ended.err.split())
+
+    done("namespace create ci")
+    web = done("instance create web --namespace ci --cpus 2 --memory 64 --disk 3 --wait")
+    taken = done("snapshot create web --name first --wait")
+    assert (taken["state"], taken["namespace"], taken["instance_uuid"]) == ("ready", "ci", web["uuid"])
+    assert "has a snapshot named first" in refused("snapshot create web --name first")
+    assert "first" in fleet("snapshot", "list", "--instance", "web").out
+
+    assert "holds one disk" in fleet("snapshot", "export", "first", "out.qcow2", "--disk=data", "--disk=root").err
+    done("snapshot export first out.qcow2")
+    exported = tmp_path / "out.qcow2"
+    assert hashlib.sha256(exported.read_bytes()).hexdigest() == taken["sha256"]
+    with exported.open("rb") as file:
+        assert read_facts(file, "export", taken["size_bytes"]).disk_bytes == 3 * GIB
+
+    assert "only a stopped one can be restored" in refused("instance restore web --snapshot first")
+    done("instance stop web --wait")
+    assert done("instance restore web --snapshot first --wait")["state"] == "stopped"
+    copy = done("instance create copy --namespace ci --snapshot first --wait")
+    shown = done("instance show copy")
+    assert (shown["state"], shown["cpus"], shown["disk_gb"], shown["snapshot"]) == ("running", 2, 3, taken["uuid"])
+
+    done("instance stop copy --wait")
+    assert "another instance, web" in done("instance restore copy --snapshot first --wait")["warnings"][0]
+    assert "warnings" not in done("instance restore web --snapshot first --wait")
+    with monkeypatch.context() as terminal:
+        terminal.setattr(sys.stderr, "isatty", lambda: True)
+        for answer, options, code in (("\n", [], 2), ("y\n", [], 0), ("", ["--yes"], 0)):
+            terminal.setattr(sys, "stdin", Keyboard(answer))
+            assert fleet("instance", "restore", "ci/copy", "--snapshot", "first", "--wait", *options).code == code
+
+    stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
+    content = stored.read_bytes()
+    stored.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    assert "SHA-256" in refused("instance restore web --snapshot first --wait")
+    assert "is damaged" in refused("snapshot export first damaged.qcow2")
+    stored.write_bytes(content[:-1])
+    assert "is damaged" in refused("instance restore web --snapshot first --wait")
+    assert "is damaged" in refused("snapshot export first damaged.qcow2")
+    assert list(tmp_path.glob("*damaged*")) == []
+
+    done("instance update web --name renamed")
+    done(f"instance delete renamed {copy['uuid']} --wait")
+    for name in ("web", "renamed"):
+        assert "first" in fleet("snapshot", "list", "--instance", name).out
+    assert "no such instance" in refused("snapshot list --instance web --namespace system")
+    done("instance create web --namespace ci --cpus 1 --memory 64 --wait")
+    assert "first" in fleet("snapshot", "list", "--instance", "web").out
+    done("instance delete web --wait")
+    assert "still holds 1 snapshot" in refused("namespace delete ci")
+    done("snapshot delete first")
+    assert not stored.parent.exists()
+    assert "no such snapshot: first" in refused("snapshot show first")
+    assert fleet("namespace", "delete", "ci").code == 0

@@ -1,0 +1,50 @@
+"""Pages of instances are bounded by count and by bytes."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from fleet.ledger.records import instances
+from fleet.model.request import InstanceRequest
+from tests.support.ledger import fleet_setup
+
+
+@pytest.mark.parametrize(
+    ("limit", "bytes_max", "sizes"), [(1000, 2500, [3, 3]), (1000, 1, [1] * 6), (4, 10**6, [4, 2]), (6, 10**6, [6])]
+)
+def test_pages_list_each_instance_once_and_read_little_more(db, monkeypatch, limit, bytes_max, sizes):
+    node_id = fleet_setup.node(db, cpus=8)
+    uuids = [fleet_setup.admitted(db, fleet_setup.ask(node_id)) for _ in range(6)]
+    body = json.dumps({"metadata": {"note": "x" * 1000}})
+    fleet_setup.execute(db, "UPDATE instances SET request = :body, created_at = 1", body=body)
+    monkeypatch.setattr(instances, "PAGE_BYTES_MAX", bytes_max)
+    monkeypatch.setattr(instances, "ROWS_PER_READ", 2)
+    loaded, decode = [], instances.LIST.decode
+    monkeypatch.setattr(instances.LIST, "decode", lambda *row: loaded.append(row) or decode(*row))
+
+    listed, cursor = [], None
+    for size in sizes:
+        loaded.clear()
+        views, cursor = instances.page(db, None, limit, cursor)
+        assert len(views) == size >= len(loaded) - 1
+        listed += [view.uuid for view in views]
+
+    assert (listed, cursor) == (sorted(uuids, reverse=True), None)
+
+
+def test_search_matches_parts_of_names_and_all_given_tags(db):
+    node_id = fleet_setup.node(db, cpus=8)
+    for name, tags in {"Web-1": {"role": "web", "canary": ""}, "web_2": {"role": "web"}, "db": {"role": "db"}}.items():
+        plan = fleet_setup.plan_of(fleet_setup.ask(node_id))
+        request = InstanceRequest(name=name, cpus=1, memory_mb=1, tags=tags)
+        fleet_setup.applied(db, replace(plan, instance=replace(plan.instance, request=request)))
+
+    def found(namespace=None, **filters):
+        return {view.name for view in instances.page(db, namespace, 10, **filters)[0]}
+
+    assert found(search="wEB") == found(tags=[("role", "web")]) == {"Web-1", "web_2"}
+    assert found(search="_") == {"web_2"}
+    assert found(search=plan.instance.uuid[:8]) == {"db"}
+    assert found(tags=[("role", None), ("canary", "")]) == {"Web-1"}
+    assert found(search="%") == found("other", search="web") == found(search="db", tags=[("role", "web")]) == set()

@@ -1,0 +1,17 @@
+"""Fixtures for the tests of the services: a ledger on either database, or a `Rig` with simulated nodes."""
+
+from tests.support.databases.error_injection import injector  # noqa: F401  # pytest finds fixtures by name
+from tests.support.databases.ledgers import (  # noqa: F401  # as above
+    db,
+    db_url,
+    lease,
+    maria,
+    mariadb_ledger,
+    mariadb_ledger_url,
+    open_ledgers,
+    sqlite_ledger,
+    sqlite_ledger_url,
+    sqlite_template,
+)
+from tests.support.rigs.fixtures import reset_ledger_url, rig, start_api  # noqa: F401  # as above
+from tests.support.services.captured_log import log  # noqa: F401  # as above

@@ -1,0 +1,289 @@
+"""`fleet status`: each cause turns its own line to no, and has a next step."""
+
+import json
+import threading
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer, SimpleHTTPRequestHandler
+
+import pytest
+
+from fleet.cli import app
+from fleet.client import Client
+from fleet.ledger.backup import history
+from fleet.ledger.db import replication
+from fleet.ledger.nodes import node_registry, recovery_obstacles
+from fleet.ledger.records.access import expiries
+from fleet.ledger.records.control_plane import cluster_config, reconcilers
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.fence_conditions import FenceReason, FenceRefusal
+from fleet.model.fence_devices import parse_devices
+from fleet.queue import redundancy
+from fleet.services.access.authentication import Caller
+from fleet.services.fencing.recovery_forecast import Forecaster
+from fleet.services.monitoring import guest_troubles, overview, rule_check
+from fleet.services.monitoring.status import control_plane, survey
+from fleet.services.monitoring.status.report import StatusReader
+from tests.support.api.api_client import client_for
+from tests.support.ledger import fleet_setup
+from tests.support.ledger.fleet_setup import execute
+from tests.support.services import placement_setup
+from tests.support.services.reschedule_setup import running
+
+HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+MEMBER = replication.Member(
+    serves=True, cluster_size=3, is_paused=False, stalls_cluster=False, clock=replication.ClockOffset(0, 0)
+)
+REPLICA = {"tags": {"db": "shop"}, "affinity": {"require_without_tag": ["db=shop"]}}
+
+
+@pytest.fixture
+def members(monkeypatch):
+    states = {f"{host}:3306": MEMBER for host in HOSTS}
+    monkeypatch.setattr(control_plane, "database_states", lambda _db: states)
+    return states
+
+
+@pytest.fixture
+def sentinels(monkeypatch):
+    primary, *replicas = (redundancy.Address(host, 6379) for host in HOSTS)
+    view = redundancy.SentinelView(primary=primary, is_primary_up=True, votes_needed=2, promotable=replicas)
+    views = {redundancy.Address(host, 26379): view for host in HOSTS}
+    monkeypatch.setattr(redundancy, "read", lambda _client: redundancy.Redundancy(sentinels=views))
+    return views
+
+
+@pytest.fixture
+def api_urls(tmp_path):
+    """Each is ready while its folder has the file `readyz`."""
+    urls = []
+    with ExitStack() as stack:
+        for host in HOSTS:
+            (tmp_path / host).mkdir()
+            (tmp_path / host / "readyz").touch()
+            handler = partial(SimpleHTTPRequestHandler, directory=tmp_path / host)
+            server = stack.enter_context(HTTPServer((host, 0), handler))
+            threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+            stack.callback(server.shutdown)
+            urls.append(f"http://{host}:{server.server_port}")
+        yield urls
+
+
+@pytest.fixture
+def ctx(db, lease, members, sentinels, api_urls, tmp_path):
+    """Three nodes, of which any may die. `a` runs a guest."""
+    context = placement_setup.context(db, AUTO_EVACUATE="true")
+    for name in "abc":
+        placement_setup.node(db, context, name, cpus=8, storage="nfs")
+        reconcilers.announce(db, name)
+    running(context, {"name": "web", "cpus": 5, "placement": {"node": "a"}})
+    overview.store_sums(db, lease)
+    history.record_success(db, "a", "/backup")
+    forecast(db)
+    settings = replace(context.settings, api_url=",".join(api_urls), redis_url=f"unix://{tmp_path}/unused")
+    return replace(context, settings=settings)
+
+
+def forecast(db, **reasons):
+    refusals = {node: FenceRefusal(reason, f"it is {reason}") for node, reason in reasons.items()}
+    db.unit(lambda conn: recovery_obstacles.store(conn, refusals, {}))
+
+
+def problems(ctx):
+    checks = StatusReader(ctx).read().checks
+    return {check.subject: str(check.problems) for check in checks if not check.ok}
+
+
+@pytest.fixture
+def command(ctx, monkeypatch, capsys):
+    api = client_for(ctx)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr(Client, "get", lambda _client, path: api.get(path).json())
+
+    def run(*options):
+        capsys.readouterr()
+        return app.run(["status", *options]), capsys.readouterr().out
+
+    return run
+
+
+def test_waiting_replicas_and_expiries_are_named_but_the_answer_is_yes(db, ctx, command):
+    for node in "abc":
+        running(ctx, {"name": f"db-{node}", "cpus": 1, "placement": {"node": node}, **REPLICA})
+    expiries.record(db, {"a": expiries.Issued(0, None)})
+
+    code, text = command()
+
+    assert code == 0, text
+    conditions, checks = text.split("Could I lose a host now? Yes.")
+    assert "db-b on b" in checks
+    assert "A certificate of a expired on 1970-01-01.\n            next: Run `ansible-playbook" in conditions
+
+
+def test_nothing_above_a_no_says_how_the_two_differ(db, lease, command):
+    rule_check.store_count(db, lease, ClusterConfig())
+    guest_troubles.store(db, lease)
+    assert command()[1].startswith("Needs attention now: nothing.\n\nCould I lose a host now? Yes.")
+
+    forecast(db, a=FenceReason.CORDONED)
+
+    assert command()[1].startswith("Needs attention now: nothing.\nThe checks below ask something else")
+
+
+def test_earlier_api_leaves_the_conditions_unknown(db, ctx, command, monkeypatch):
+    expiries.record(db, {"a": expiries.Issued(0, None)})
+    answer = client_for(ctx).get("/status").json()
+    del answer["conditions"], answer["unknown"]
+    monkeypatch.setattr(Client, "get", lambda _client, _path: answer)
+
+    code, text = command()
+
+    assert code == 0
+    assert text.startswith("Needs attention now: unknown")
+    assert "certificate of a, valid until 1970-01-01: run `ansible-playbook" in text
+    assert command("--csv", "--conditions") == (1, "")
+    with Client.from_env() as client:
+        assert client.status().conditions is None
+
+
+def test_no_has_its_next_step_and_exit_code_in_every_format(db, command):
+    forecast(db, a=FenceReason.CORDONED)
+
+    for options in ([], ["--json"], ["--csv"], ["--simple"]):
+        code, text = command(*options)
+        assert code == 1
+        assert "fleet node uncordon a" in text
+    with Client.from_env() as client:
+        (failed,) = [check for check in client.status().checks if not check.ok]
+    assert failed.problems[0].detail == "a: it is cordoned"
+
+
+class ApiWithoutDatabase(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(503)
+        self.send_header("Retry-After", "20")
+        self.end_headers()
+        self.wfile.write(b'{"code": "database_unavailable"}')
+
+
+@pytest.mark.timeout(15)
+def test_lost_database_is_a_prompt_no(monkeypatch, capsys):
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    with HTTPServer((HOSTS[0], 0), ApiWithoutDatabase) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+
+        code = app.run(["--url", f"http://{HOSTS[0]}:{server.server_port}", "status"])
+
+    assert code == 1
+    assert "journalctl -u mariadb" in capsys.readouterr().err
+
+
+def test_tenant_is_refused(ctx):
+    assert client_for(ctx, lambda: Caller(namespace="shop", key="test")).get("/status").status_code == 403
+
+
+def test_dead_host_leaves_no_spare_vote_but_a_spare_api_and_reconciler(db, ctx, members, sentinels, tmp_path):
+    members["127.0.0.3:3306"] = None
+    sentinels[redundancy.Address("127.0.0.3", 26379)] = None
+    (tmp_path / "127.0.0.3/readyz").unlink()
+    reconcilers.withdraw(db, "c")
+    assert list(problems(ctx)) == ["database", "redis"]
+    assert "bring back 127.0.0.3" in problems(ctx)["database"]
+    assert "bring back 127.0.0.3" in problems(ctx)["redis"]
+
+    (tmp_path / "127.0.0.2/readyz").unlink()
+    reconcilers.withdraw(db, "b")
+    assert list(problems(ctx)) == ["database", "redis", "api", "reconciler"]
+
+
+@pytest.mark.parametrize(
+    ("change", "subject", "text"),
+    [
+        ("DELETE FROM summaries WHERE name = 'backup'", "backups", "no backup"),
+        ("UPDATE summaries SET updated_at = 0 WHERE name = 'backup'", "backups", "overdue"),
+        ("UPDATE summaries SET updated_at = 0 WHERE name = 'nodes'", "reconciler", "none has worked"),
+        ("DELETE FROM summaries WHERE name = 'recovery_obstacles'", "fencing", "wait a minute"),
+        ("UPDATE summaries SET updated_at = 0 WHERE name = 'recovery_obstacles'", "fencing", "out of date"),
+        ("UPDATE nodes SET state = 'missing' WHERE name = 'c'", "fencing", "fleet node evacuate c"),
+    ],
+)
+def test_cause_fails_only_its_own_line(db, ctx, change, subject, text):
+    execute(db, change)
+
+    found = problems(ctx)
+
+    assert list(found) == [subject]
+    assert text in found[subject]
+
+
+def test_fencing_is_no_once_the_hourly_limit_is_reached(db, ctx):
+    fenced = """INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
+        VALUES (:node, :node, 'off', 'done', '', '', {now})"""
+    execute(db, fenced, node="b")
+    assert problems(ctx) == {}
+
+    execute(db, fenced, node="c")
+    assert "set-config FENCE_MAX_PER_HOUR 3" in problems(ctx)["fencing"]
+
+
+def test_node_with_guests_needs_more_than_its_bmc(db, ctx, lease):
+    def problems_with(*fallbacks):
+        levels = [[{"agent": agent}] for agent in fallbacks]
+        nodes = {"a": {"agent": "fence_ipmilan", "fallbacks": levels}, "b": {"agent": "fence_idrac"}}
+        Forecaster(ctx, parse_devices({"nodes": nodes}, "")).store(lease)
+        return problems(ctx)
+
+    for node in "ab":
+        node_registry.report_worker(db, node, {"version": "1", "evacuates": True, "announces_stop": True})
+
+    assert "guests on a restart only if the BMC answers" in problems_with()["fencing"]
+    assert "add a PDU" in problems_with("/usr/sbin/fence_redfish")["fencing"]
+    assert problems_with("fence_apc") == {}
+
+
+def test_obstacle_is_shown_with_its_age(db, command):
+    _, without_obstacle = command()
+    forecast(db, a=FenceReason.GUEST_CANNOT_RESTART)
+    _, with_obstacle = command()
+
+    assert "obstacles were found" not in without_obstacle
+    assert "obstacles were found" in with_obstacle
+
+
+def test_obstacle_of_an_empty_node_matters_only_for_unknown_guests(db, ctx):
+    forecast(db, b=FenceReason.NOT_IN_FILE)
+    assert problems(ctx) == {}
+
+    forecast(db, b=FenceReason.GUEST_CANNOT_RESTART)
+    assert list(problems(ctx)) == ["fencing"]
+
+
+def test_storage_and_room_are_judged_without_automatic_recovery(db, ctx):
+    cluster_config.store(db, "AUTO_EVACUATE", "false")
+    placement_setup.node(db, ctx, "d", cpus=20)
+    running(placement_setup.process(db), {"name": "big", "cpus": 20, "placement": {"node": "d"}})
+
+    found = problems(ctx)
+
+    assert "AUTO_EVACUATE is off" in found["fencing"]
+    assert f"local disk: {fleet_setup.NAMESPACE}/big on d'" in found["storage"]
+    assert f"can take {fleet_setup.NAMESPACE}/big on d'" in found["room"]
+
+
+def test_offline_pool_fails_storage(db, ctx):
+    metrics = json.dumps({"storage_pools": {"ceph": {"offline": "it hangs"}}})
+    execute(db, "UPDATE node_metrics SET metrics = :metrics", metrics=metrics)
+
+    assert "pool ceph is offline or full on a, b, c" in problems(ctx)["storage"]
+
+
+def test_large_fleet_keeps_its_survey_and_an_unfinished_one_is_no(ctx, monkeypatch):
+    monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 2)
+    reader = StatusReader(ctx)
+    assert reader.read().can_lose_host
+    monkeypatch.setattr(survey, "PLANNING_SECONDS", 0)
+
+    assert reader.read().can_lose_host
+    assert "no time to plan the loss of a" in problems(ctx)["room"]

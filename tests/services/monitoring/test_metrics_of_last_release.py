@@ -1,0 +1,83 @@
+"""For the same ledger, today's code exposes the series of release 0.3.0, and only the listed further ones."""
+
+import json
+import re
+import subprocess
+
+import pytest
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import gauge_columns, samples
+from fleet.model import pressure
+from fleet.model.load import NodeLoad
+from fleet.model.resources import POOL_PREFIX
+from fleet.services.monitoring.metrics import Gauges
+from tests.support.ledger import fleet_setup
+from tests.support.programs.releases import Release, installed
+
+pytestmark = pytest.mark.system
+
+RELEASE = "63217bf3"
+ADDED_SINCE = ["scheduler_duplicate_addresses 0.0", "scheduler_nodes_in_question 0.0"]
+SCRAPE = """
+import sys
+from fleet.ledger.db.database import Database
+from fleet.services.monitoring.metrics import Gauges
+sys.stdout.buffer.writelines(Gauges(Database(sys.argv[1])).exposition())
+"""
+MEMORY = {"memory_max": 900, "memory_swap_mb": 7, "memory_ksm_saved_mb": 11.5, "memory_huge_pages_mb": 64}
+LOAD = {**dict.fromkeys(NodeLoad._fields, 0.25), **dict.fromkeys(pressure.FLAGS.values(), True)}
+SAMPLES = {
+    "loaded": {**MEMORY, **LOAD, "memory_reserved_mb": 3, "certificate_expiry": 2_000_000_000},
+    "mistyped": dict(zip(NodeLoad._fields, ["1", True, -1, 2**70, [1], {"a": 1}, None], strict=False)),
+    "large": {**LOAD, "note": "é,]" * 16_000},
+    "missing": LOAD,
+    "offline": {"storage_offline": "it hangs", "storage_pools": {"bulk": {"offline": "it hangs"}}},
+    "shared": {},
+}
+NEW_SAMPLE = "UPDATE node_metrics SET metrics = :sample, updated_at = {now} WHERE node_id = :id"
+CHANGES = {
+    "loaded": [
+        "UPDATE scheduler_node_capacity SET used_memory_mb = 2000, sleepy_memory_mb = 1500 WHERE node_id = :id",
+        "UPDATE scheduler_node_capacity SET limit_cpus = NULL, expected_demand = 1.2 WHERE node_id = :id",
+        "UPDATE nodes SET ranks_last_until = {now} * 2, worker = JSON_OBJECT('emulated', TRUE) WHERE id = :id",
+    ],
+    "mistyped": ["UPDATE nodes SET state = 'error', domain_differences = JSON_OBJECT('a', 'b') WHERE id = :id"],
+    "missing": ["UPDATE nodes SET state = 'missing' WHERE id = :id"],
+    "offline": [
+        "UPDATE node_metrics SET disk_total_gb = NULL, memory_available = NULL WHERE node_id = :id",
+        "INSERT INTO node_resources (node_id, name, part, used, updated_at) VALUES (:id, :pool, '', 5, 0)",
+    ],
+    "shared": [
+        "UPDATE scheduler_node_capacity SET storage = 'nfs', cpu_load_1 = NULL WHERE node_id = :id",
+        "INSERT INTO storages (name, used_disk_gb, updated_at) VALUES ('nfs', 77, 0)",
+    ],
+}
+
+
+def series(text: bytes) -> list[str]:
+    """Ages grow between two scrapes, so only their names count."""
+    lines = (line for line in text.decode().splitlines() if not line.startswith("#"))
+    return sorted(line.split()[0] if re.match(r"\w+_age_seconds", line) else line for line in lines)
+
+
+def test_series_are_those_of_release_0_3_0(db: Database, db_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = installed(RELEASE)
+    if folder is None:
+        pytest.skip("the release's wheel needs the git history")
+    monkeypatch.setattr(gauge_columns, "IDS_PER_PAGE", 4)
+    fleet_setup.register(db, "unsized")
+    fleet_setup.node(db, "removed", cpus=1)
+    ids = {name: fleet_setup.node(db, name, cpus=8, memory_mb=1000) for name in SAMPLES}
+    fleet_setup.register(db, "alone-on-its-page")
+    gauges = Gauges(db)
+    gauges.exposition()  # nothing of this scrape may show in the next
+    samples.remove_node(db, "removed")
+    for name, node_id in ids.items():
+        for statement in (NEW_SAMPLE, *CHANGES.get(name, ())):
+            fleet_setup.execute(db, statement, id=node_id, sample=json.dumps(SAMPLES[name]), pool=f"{POOL_PREFIX}bulk")
+
+    released = subprocess.check_output(Release(RELEASE, folder).python("-c", SCRAPE, db_url), timeout=60)
+
+    assert series(b"".join(gauges.exposition())) == sorted([*series(released), *ADDED_SINCE])
+    assert b'node_storage_pool_offline{node="offline",pool="bulk"} 1.0' in released

@@ -1,0 +1,99 @@
+"""Which creates get the cluster's DEFAULT_RESTART."""
+
+import pytest
+
+from fleet.client.transport import USER_AGENT
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import instances
+from fleet.model.request import InstanceRequest
+from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
+from tests.support.ledger.fleet_setup import NAMESPACE
+from tests.support.rigs.pooled_fleet import PooledFleet
+
+SETTING = "/admin/config/DEFAULT_RESTART"
+SMALL = {"namespace": NAMESPACE, "cpus": 1, "memory_mb": 64}
+
+
+@pytest.fixture
+def site(db, tmp_path):
+    site = PooledFleet(db, tmp_path)
+    with site.client:
+        site.call("PUT", SETTING, value="on-failure")
+        yield site
+
+
+def policy(site, uuid):
+    return instances.get(site.db, uuid).restart
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"), [({}, "on-failure"), ({"restart": "no"}, "no"), ({"external": True}, "no")]
+)
+def test_create_alone_and_in_a_batch(site, fields, expected):
+    alone = site.call("POST", "/instances", **SMALL, **fields)["uuid"]
+    waiting = WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | fields), None)
+    results = create_batch(site.ctx, [waiting, waiting])
+    batched = [(result() if callable(result) else result).uuid for result in results]
+
+    assert {policy(site, uuid) for uuid in (alone, *batched)} == {expected}
+
+
+@pytest.mark.parametrize(("fields", "expected"), [({}, "on-failure"), ({"restart": "no"}, "no")])
+def test_members_of_a_group(site, fields, expected):
+    site.call("POST", "/instances/batch", count=2, instance={"name": "web", **SMALL, **fields})
+
+    assert [member["restart"] for member in site.call("GET", "/instances")["items"]] == [expected] * 2
+
+
+@pytest.mark.parametrize(
+    ("user_agent", "fields", "expected"),
+    [
+        ("fleet/0.2.0", {"unique_name": True}, "no"),
+        ("fleet/0.4.0", {"unique_name": True}, "no"),
+        ("fleet/0.4.0", {"unique_name": True, "restart": "on-failure"}, "on-failure"),
+        ("fleet/0.4.0", {}, "on-failure"),
+        (USER_AGENT, {"unique_name": True}, "on-failure"),
+        ("curl/8.0", {"unique_name": True}, "on-failure"),
+    ],
+)
+def test_earlier_terraform_provider_keeps_its_default(site, user_agent, fields, expected):
+    body = {"name": "web", **SMALL, **fields}
+
+    created = site.client.post("/instances", json=body, headers={"User-Agent": user_agent})
+
+    assert policy(site, created.json()["uuid"]) == expected
+
+
+def test_create_through_the_api_of_shaken_fist(site):
+    made = site.call("POST", "/sf/instances", name="web", namespace=NAMESPACE, cpus=1, memory=64, disk=[{"size": 1}])
+
+    assert policy(site, made["uuid"]) == "on-failure"
+
+
+def test_fork_keeps_the_policy_of_its_source(site):
+    source = site.create(disk_gb=1, restart="no")
+
+    assert policy(site, site.call("POST", f"/instances/{source}/fork")["uuid"]) == "no"
+
+
+def test_repeated_create_gets_its_first_instance_after_the_setting_has_changed(site):
+    def create():
+        return site.client.post("/instances", json=SMALL, headers={"Idempotency-Key": "once"}).json()["uuid"]
+
+    first = create()
+    assert [blocker.name for blocker in blockers(site.db, "r0027")] == ["DEFAULT_RESTART"]
+    site.call("PUT", SETTING, value=False)  # as YAML reads `no`
+
+    assert create() == first
+    assert policy(site, first) == "on-failure"
+    assert policy(site, site.create(disk_gb=1)) == "no"
+    assert not blockers(site.db, "r0027")
+
+
+def test_dry_run_and_create_avoid_a_worker_that_cannot_restart(site):
+    node_registry.report_worker(site.db, "small", {"version": "0.1.0", "features": []})
+
+    assert site.call("POST", "/placements/explain", **SMALL)["outcome"] != "ranked"
+    assert not site.client.post("/instances", json=SMALL).is_success
+    assert site.call("POST", "/placements/explain", **SMALL, restart="no")["outcome"] == "ranked"

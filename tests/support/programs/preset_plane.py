@@ -1,0 +1,31 @@
+"""An embedded control plane whose cluster-wide settings are stored before its first process starts.
+
+Each process caches the settings and the networks. A change through the API reaches only the worker that has answered
+at once, and that includes a change of `SCHEDULER_CACHE_TIMEOUT` itself.
+"""
+
+from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.control_plane import cluster_config
+from fleet.trial.control_plane import LocalControlPlane
+from tests.servers import free_port
+from tests.support.databases.quick_schema import migrate_quickly
+
+NO_CACHE: Final = {"SCHEDULER_CACHE_TIMEOUT": "0"}
+"""Each process then sees a later change of a setting or of a network as soon as its request has returned."""
+
+
+def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> LocalControlPlane:
+    """Return the control plane, which has not started yet. `options` are its other fields."""
+    plane = LocalControlPlane(port=free_port(), state=state, **options)
+    state.mkdir(parents=True, exist_ok=True, mode=0o700)
+    (state / "lock").touch()  # without it, the control plane takes the ledger for another program's file
+    with closing(Database(plane.database_url or f"sqlite:///{state / 'fleet.db'}")) as db:
+        migrate_quickly(db)
+        for key, value in settings.items():
+            cluster_config.store(db, key, value)
+    return plane
