@@ -42,6 +42,7 @@ def test_stalled_skewed_cut_off_and_dead_members_are_named():
 
             for member in (second, third):
                 member.sql("SET GLOBAL read_only = ON")
+            cluster.wait_until_whole()  # the statement desyncs its member, which then passes through `Joined`
             assert needed() == [first]
             for member in (second, third):
                 member.sql("SET GLOBAL read_only = OFF")
