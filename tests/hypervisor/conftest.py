@@ -168,16 +168,17 @@ def tiny_image(host_packages: Path) -> TinyImage:
 
 @pytest.fixture
 def qemu_img(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Put the unpacked qemu-img on the PATH, for a driver outside its host. An installed one is not unpacked."""
-    program = host_packages / "root/usr/bin/qemu-img"
-    if not program.exists():
+    """Put the unpacked qemu-img, qemu-io and qemu-nbd on the PATH. Installed programs are not unpacked."""
+    programs = host_packages / "root/usr/bin"
+    if not (programs / "qemu-img").exists():
         return
     libraries = shlex.quote(str(host_packages / "root" / LIBRARIES))
-    wrapper = tmp_path / "bin/qemu-img"
-    wrapper.parent.mkdir()
-    wrapper.write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {shlex.quote(str(program))} "$@"\n')
-    wrapper.chmod(0o755)
-    monkeypatch.setenv("PATH", str(wrapper.parent), prepend=os.pathsep)
+    (tmp_path / "bin").mkdir()
+    for name in ("qemu-img", "qemu-io", "qemu-nbd"):
+        wrapper = tmp_path / "bin" / name
+        wrapper.write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {shlex.quote(str(programs / name))} "$@"\n')
+        wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
 
 
 @pytest.fixture
