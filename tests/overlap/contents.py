@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from fleet.model.disks import ROOT
 from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
-from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.tasks.evacuation_verdicts import UNKNOWN_DESCENT
 from tests.overlap.disks import History, descends, installed, read_file
 from tests.overlap.ledger import Row
@@ -55,7 +55,7 @@ class Contents:
         store = DiskSnapshotStore(world.ctx.settings)
         uuid = snapshot["instance_uuid"]
         stored = store.manifest(snapshot["uuid"]).snapshot
-        copy = read_file(store.folder / stored.uuid / file_name(stored.part_of(ROOT)))
+        copy = read_file(store.folder / stored.uuid / stored.file_name(stored.part_of(ROOT)))
         name = self.name_snapshot(snapshot)
         ((node_id,),) = world.db.rows("SELECT node_id FROM instances WHERE uuid = ?", uuid)
         if not descends(world.node_with(node_id).host.history(uuid) or (), copy.history):

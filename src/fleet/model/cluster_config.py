@@ -82,6 +82,12 @@ class ClusterConfig(ReservationKeys):
     snapshot_share_percent: int = key(
         "80", whole(0, 100), "use of the snapshot store from which a namespace is held to its equal share; 100: never"
     )
+    incremental_snapshots: bool = key(
+        "false", FLAG, "a snapshot stores only the blocks that have changed since the disk's last one"
+    )
+    snapshot_verify_rate_mb: int = key(
+        "50", whole(1, 100_000), "MiB per second at which the files of snapshots are read to verify them"
+    )
     instance_overhead_mb: int = key("0", whole(0, 2**20), "memory in MiB added to each request for its emulator")
     # A node that is too stale to count in the cluster's totals must not receive instances either.
     node_metrics_max_age_seconds: int = key(

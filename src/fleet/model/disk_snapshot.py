@@ -1,6 +1,9 @@
 """A disk snapshot: a complete copy of an instance's disks on the control plane.
 
 Users call it a snapshot. In the code that word alone means the scheduler's cached view of the nodes.
+
+A disk's file is a full copy, or an increment with the blocks that differ from the same disk in an earlier snapshot, its
+parent. The files from an increment back to the full copy are its chain.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -21,13 +24,15 @@ KEEP_DEFAULT: Final = 7
 KEEP_MAX: Final = 1000
 IMPORT_IDLE_SECONDS_MAX: Final = 900  # then an unfinished import is abandoned
 
-# A part is one file of a snapshot: a disk (`DiskSnapshot.part_of`), or the variables of UEFI.
+# A part is one file of a snapshot: a disk (`DiskSnapshot.part_of`), its sums (`sums_part`), or the variables of UEFI.
 VARIABLES: Final = "variables"
+_SUMS: Final = ".sums"
 
 
 class DiskSnapshotState(StrEnum):
     CREATING = "creating"  # it counts only while its operation is unfinished, or its import receives data
     READY = "ready"
+    HIDDEN = "hidden"  # deleted, but a chain or a hold still needs some of its files
     DELETED = "deleted"  # the row stays until the files are gone
 
 
@@ -35,6 +40,16 @@ class DiskSnapshotState(StrEnum):
 class Content:
     size_bytes: int = 0
     sha256: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """The place of a disk's file in its chain."""
+
+    sums: Content = Content()  # the file with a sum for each block of the whole disk
+    parent: str = ""  # the uuid of a snapshot; empty for a full copy
+    parent_sha256: str = ""  # of the parent's file of this disk
+    depth: int = 0  # the number of its ancestors
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +81,18 @@ class DiskSnapshot:
     data_disks: tuple[Disk, ...] = ()  # of the instance at that time, including those that are left out
     data_contents: Mapping[str, Content] = field(default_factory=dict)  # by the name of the disk
     disk_ids: DiskIds | None = None  # compat(0.3.0): its snapshots have none, and their disks match by name
+    links: Mapping[str, Link] = field(default_factory=dict)  # by the name of the disk; one without sums has none
+    kept_disks: tuple[str, ...] | None = None  # those whose files a hidden snapshot still has; None: it has all files
+    spoiled: bool = False  # a file that it needs is damaged, its own or an ancestor's
+    verified_at_us: int | None = None  # when the last of its own files was read and checked
+
+    @property
+    def is_good(self) -> bool:
+        return self.state is DiskSnapshotState.READY and not self.spoiled
+
+    @property
+    def has_increments(self) -> bool:
+        return any(link.parent for link in self.links.values())
 
     @property
     def is_imported(self) -> bool:
@@ -92,9 +119,15 @@ class DiskSnapshot:
 
     @property
     def contents(self) -> dict[str, Content]:
-        """By part."""
-        contents = {self.part_of(name): content for name, content in self.disk_contents.items()}
-        if self.variables_size_bytes:
+        """Its own files in the store, by part."""
+        contents = {}
+        for name, content in self.disk_contents.items():
+            if self.kept_disks is not None and name not in self.kept_disks:
+                continue
+            contents[self.part_of(name)] = content
+            if name in self.links:
+                contents[sums_part(self.part_of(name))] = self.links[name].sums
+        if self.variables_size_bytes and self.kept_disks is None:
             contents[VARIABLES] = Content(self.variables_size_bytes, self.variables_sha256)
         return contents
 
@@ -104,6 +137,20 @@ class DiskSnapshot:
 
     def part_of(self, disk_name: str) -> str:
         return disk_part(disk_name, len(self.disks))
+
+    def disk_in(self, part: str) -> str | None:
+        """Return the name of the disk whose blocks are in this part. None: it has sums or variables."""
+        return next((disk.name for disk in self.disks if self.part_of(disk.name) == part), None)
+
+    def is_increment(self, disk_name: str) -> bool:
+        return disk_name in self.links and bool(self.links[disk_name].parent)
+
+    def file_name(self, part: str) -> str:
+        """compat(0.4.0): it takes every `PART.qcow2` for a whole disk, so an increment has another name."""
+        disk_name = self.disk_in(part)
+        if disk_name is None:
+            return f"{part}.fd" if part == VARIABLES else part
+        return f"{part}.increment.qcow2" if self.is_increment(disk_name) else f"{part}.qcow2"
 
     def with_contents(self, by_disk: Mapping[str, Content]) -> Self:
         data_contents = dict(by_disk)
@@ -148,6 +195,10 @@ class DiskSnapshot:
             remedy = "remove one that the snapshot lacks, or create a new instance from the snapshot"
             raise Conflict(f"{problem}, and at most {DATA_DISKS_MAX} are allowed; {remedy}")
         return tuple(merged.values())
+
+
+def sums_part(part: str) -> str:
+    return part + _SUMS
 
 
 def disk_part(disk_name: str, disk_count: int) -> str:

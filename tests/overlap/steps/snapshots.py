@@ -4,7 +4,7 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.snapshots import snapshot_schedule
@@ -81,7 +81,9 @@ def fail_copy(world, name, job):
 def damage(world, source, how):
     """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
     found = snapshot_named(world, source)
-    path = DiskSnapshotStore(world.ctx.settings).folder / found.uuid / file_name(found.part_of(found.disks[-1].name))
+    path = (
+        DiskSnapshotStore(world.ctx.settings).folder / found.uuid / found.file_name(found.part_of(found.disks[-1].name))
+    )
     require(path.exists())
     content = path.read_bytes()
     if how == "altered":

@@ -399,6 +399,13 @@ table(
     column("created_at", Moment),
     column("descent", JSON, null=True, since=18),  # of the disk that it was taken of; NULL: unknown
     column("data_disks", JSON, null=True, since=21),
+    column("links", JSON, null=True, since=34),
+    column("sums_bytes", BigInteger, "0", since=34),
+    column("kept_disks", JSON, null=True, since=34),  # this and the next: what a hidden snapshot still has
+    column("kept_bytes", BigInteger, "0", since=34),
+    column("pinned", Boolean, "0", index=True, since=34),  # r0034 gives it a CHECK; see `snapshots/snapshot_holds.py`
+    column("verified_at", Moment, null=True, since=34),
+    column("verify_requested_at", Moment, null=True, index=True, since=34),
     index("namespace", "name"),
     index("instance_uuid", "created_at"),
     index("state", "created_at"),
@@ -406,6 +413,26 @@ table(
     index("namespace", "created_at", since=16),
     index("instance_name", since=18),
     since=15,
+)
+
+table(
+    "snapshot_holds",
+    column("holder", Name, primary_key=True),  # the uuid of a descendant, or the name of a reader
+    column("snapshot_uuid", Uuid, primary_key=True),
+    column("disk", Name, primary_key=True),
+    column("expires_at", Moment, null=True),  # NULL: it lasts as long as the descendant
+    index("snapshot_uuid", since=34),
+    since=34,
+)
+
+table(
+    "snapshot_checks",  # the last verification of each stored file
+    column("snapshot_uuid", Uuid, primary_key=True),
+    column("part", String(80), primary_key=True),
+    column("disk", Name, null=True),  # whose blocks the file has; NULL for sums and variables
+    column("checked_at", Moment),
+    column("damage", String(16), null=True, index=True, since=34),
+    since=34,
 )
 
 table(
@@ -427,6 +454,7 @@ table(
     column("host", String(255)),
     column("seen_at", Moment),
     column("free_bytes", BigInteger, null=True, since=18),  # beyond that host's reservation
+    column("knows_chains_at", Moment, null=True, since=34),  # equals `seen_at`, unless an earlier release wrote that
     since=15,
 )
 

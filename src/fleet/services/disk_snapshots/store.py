@@ -27,7 +27,7 @@ from typing import BinaryIO, Final, Literal, Self
 from pydantic import BaseModel, ValidationError
 
 from fleet.config import Settings
-from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot
+from fleet.model.disk_snapshot import Content, DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
 from fleet.model.units import GIB, MIB
@@ -41,18 +41,20 @@ _UUID: Final = re.compile(r"[0-9a-f-]{36}")
 class Manifest(BaseModel):
     """Enough to put a snapshot into an empty ledger. Every later release must be able to read it."""
 
-    format: Literal[1, 2] = 1
+    format: Literal[1, 2, 3] = 1
     snapshot: DiskSnapshot
     image: Image | None
 
     @classmethod
     def of(cls, snapshot: DiskSnapshot, image: Image | None) -> Self:
-        """compat(0.2.0): it reads only format 1, and would overlook data disks in it."""
+        """Choose the lowest format that has all that matters.
+
+        compat(0.2.0): it reads only format 1, and would overlook data disks in it.
+        compat(0.4.0): it reads formats 1 and 2, and would overlook parents in them.
+        """
+        if snapshot.has_increments:
+            return cls(format=3, snapshot=snapshot, image=image)
         return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image)
-
-
-def file_name(part: str) -> str:
-    return f"{part}.fd" if part == VARIABLES else f"{part}.qcow2"
 
 
 @contextmanager
@@ -127,7 +129,7 @@ class DiskSnapshotStore:
     @store_errors()
     def open(self, snapshot: DiskSnapshot, part: str) -> BinaryIO:
         """Only the size is checked here. The node or client that receives the file compares its SHA-256."""
-        name = file_name(part)
+        name = snapshot.file_name(part)
         try:
             file = (self._folder_of(snapshot.uuid) / name).open("rb")
         except FileNotFoundError:
@@ -158,7 +160,7 @@ class DiskSnapshotStore:
             file.flush()
             os.fsync(file.fileno())
         for part, content in manifest.snapshot.contents.items():
-            rename_durably(self.upload_path(uuid, part, content.sha256), temporary / file_name(part))
+            rename_durably(self.upload_path(uuid, part, content.sha256), temporary / manifest.snapshot.file_name(part))
         rename_durably(temporary, self.folder / uuid)
 
     @store_errors()

@@ -104,6 +104,8 @@ sf_mariadb_table_grants:
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
   shared_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
+  snapshot_checks: {api: *all, reconciler: [SELECT]}
+  snapshot_holds: {api: *all, reconciler: [SELECT]}
   snapshot_hosts: {api: *all, reconciler: [SELECT]}
   snapshot_schedules: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   storages: {api: *no_delete, reconciler: *no_delete}

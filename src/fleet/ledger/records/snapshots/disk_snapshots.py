@@ -24,7 +24,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.model.descent import Span
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
 
@@ -40,15 +40,30 @@ _PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid,
     image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256,
     data_disks"""
 _VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
-_SELECT = f"""
-    SELECT {_PLAIN}, created_at, taken_at, descent,
+IS_SPOILED = """(
+    EXISTS (SELECT 1 FROM snapshot_checks c WHERE c.snapshot_uuid = s.uuid AND c.damage IS NOT NULL)
+    OR EXISTS (
+        SELECT 1 FROM snapshot_holds h JOIN snapshot_checks c ON c.snapshot_uuid = h.snapshot_uuid AND c.disk = h.disk
+        WHERE h.holder = s.uuid AND c.damage IS NOT NULL))"""
+IS_GOOD = f"(s.state = 'ready' AND NOT {IS_SPOILED})"
+SELECT_ANY = f"""
+    SELECT {_PLAIN}, created_at, taken_at, descent, links, kept_disks, verified_at, {IS_SPOILED} AS spoiled,
         rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
             AS rotating
-    FROM disk_snapshots s WHERE {_EXISTS}
+    FROM disk_snapshots s
 """
+_SELECT = f"{SELECT_ANY} WHERE {_EXISTS}"
 _NEWEST_FIRST = "ORDER BY created_at DESC, uuid DESC"
 
 GET = Sql(f"{_SELECT} AND uuid = :uuid")
+STORED = Sql(f"{SELECT_ANY} WHERE state IN ('ready', 'hidden') AND uuid IN :uuids")
+LAST_GOOD = Sql(f"""
+    {SELECT_ANY} WHERE uuid IN (
+        SELECT uuid FROM (
+            SELECT uuid, ROW_NUMBER() OVER (PARTITION BY instance_uuid {_NEWEST_FIRST}) AS place
+            FROM disk_snapshots s WHERE instance_uuid IN :instances AND {IS_GOOD}
+        ) ranked WHERE place = 1)
+""")
 LIST = Sql(f"""
     {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
         [AND instance_uuid IN :instances] [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
@@ -100,16 +115,17 @@ READERS = Sql("""
 _AFTER_LAST = """{greatest}({now},
     (SELECT COALESCE(MAX(s.created_at), 0) + 1 FROM disk_snapshots s WHERE s.instance_uuid = :instance_uuid))"""
 INSERT = Sql(f"""
-    INSERT INTO disk_snapshots ({_PLAIN}, rotating, descent, taken_at, created_at)
-    SELECT {_VALUES}, :rotating, :descent, :taken_at_us, COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
+    INSERT INTO disk_snapshots ({_PLAIN}, links, sums_bytes, rotating, descent, taken_at, created_at)
+    SELECT {_VALUES}, :links, :sums_bytes, :rotating, :descent, :taken_at_us,
+        COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
     FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
         SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
-_SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes, data_disks = :data_disks"
+_SIZES = each("# = :#", ("size_bytes", "variables_size_bytes", "sums_bytes", "data_disks", "links"))
 BEGIN = Sql(f"""
     UPDATE disk_snapshots SET taken_at = :taken_at_us, {each("# = :#")}, descent = :descent,
-        data_disks = :data_disks, size_bytes = 0, variables_size_bytes = 0
+        data_disks = :data_disks, links = :links, size_bytes = 0, variables_size_bytes = 0, sums_bytes = 0
     {_UNFINISHED}
 """)
 RESERVE = Sql(f"UPDATE disk_snapshots SET {_SIZES} {_UNFINISHED}")
@@ -185,6 +201,16 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
 
 def get(source: Source, uuid: str) -> DiskSnapshot | None:
     return next(iter(_load(GET, source, uuid=uuid)), None)
+
+
+def stored(source: Source, uuids: Collection[str]) -> dict[str, DiskSnapshot]:
+    """Return those that have files in the store, whether they are ready or hidden."""
+    return {snapshot.uuid: snapshot for snapshot in _load(STORED, source, uuids=uuids)}
+
+
+def last_good(source: Source, instance_uuids: Collection[str]) -> dict[str, DiskSnapshot]:
+    """Return the newest snapshot of each instance that no damage spoils, by the instance's uuid."""
+    return {snapshot.instance_uuid: snapshot for snapshot in _load(LAST_GOOD, source, instances=instance_uuids)}
 
 
 def listing(
@@ -370,7 +396,17 @@ def _from_row(row: Record) -> DiskSnapshot:
         data_disks=disks_from_json(stored.get("disks")),
         data_contents=contents,
         disk_ids=stored.get("ids"),
+        links=_links_of(row),
+        kept_disks=None if row["kept_disks"] is None else tuple(json.loads(row["kept_disks"])),
     )
+
+
+def _links_of(row: Record) -> dict[str, Link]:
+    """compat(0.4.0): it can complete a snapshot with full copies, and leave the links of an earlier attempt."""
+    column = json.loads(row["links"] or "{}")
+    if not column or (column["is_planned"] and row["state"] != DiskSnapshotState.CREATING):
+        return {}
+    return {name: Link(**link | {"sums": Content(**link["sums"])}) for name, link in column["disks"].items()}
 
 
 def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
@@ -378,7 +414,10 @@ def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     stored = {"disks": row["data_disks"], "contents": row.pop("data_contents"), "ids": row.pop("disk_ids")}
     if snapshot.pool != DEFAULT_POOL:
         stored["pool"] = snapshot.pool
+    links = {"disks": row["links"], "is_planned": snapshot.state is DiskSnapshotState.CREATING}
     return row | {
+        "links": to_json(links) if snapshot.links else None,
+        "sums_bytes": sum(link.sums.size_bytes for link in snapshot.links.values()),
         "descent": descents.to_column(snapshot.descent),
         "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),
         "data_disks": to_json(stored) if snapshot.data_disks or "pool" in stored else None,

@@ -1,0 +1,63 @@
+"""Chains of snapshots and their verification. Earlier releases ignore the tables and columns."""
+
+from alembic import op
+from sqlalchemy import JSON, BigInteger, Column, String
+
+from fleet.ledger.db.schema import TABLE_OPTIONS
+
+revision = "r0034"
+down_revision = "r0033"
+
+
+def upgrade() -> None:
+    _add_chains()
+
+
+def downgrade() -> None:
+    _drop_chains()
+
+
+def _add_chains() -> None:
+    op.add_column("disk_snapshots", Column("links", JSON))
+    op.add_column("disk_snapshots", Column("sums_bytes", BigInteger, nullable=False, server_default="0"))
+    op.add_column("disk_snapshots", Column("kept_disks", JSON))
+    op.add_column("disk_snapshots", Column("kept_bytes", BigInteger, nullable=False, server_default="0"))
+    # Alembic would add the CHECK in a second statement, which SQLite lacks.
+    op.execute(
+        "ALTER TABLE disk_snapshots ADD COLUMN pinned BOOLEAN NOT NULL DEFAULT '0' "
+        "CHECK (pinned = 0 OR state <> 'deleted')"
+    )
+    op.create_index("ix_disk_snapshots_pinned", "disk_snapshots", ["pinned"])
+    op.add_column("disk_snapshots", Column("verified_at", BigInteger))
+    op.add_column("disk_snapshots", Column("verify_requested_at", BigInteger))
+    op.create_index("ix_disk_snapshots_verify_requested_at", "disk_snapshots", ["verify_requested_at"])
+    op.add_column("snapshot_hosts", Column("knows_chains_at", BigInteger))
+    op.create_table(
+        "snapshot_holds",
+        Column("holder", String(63), primary_key=True),
+        Column("snapshot_uuid", String(36), primary_key=True),
+        Column("disk", String(63), primary_key=True),
+        Column("expires_at", BigInteger, nullable=True),
+        **TABLE_OPTIONS,
+    )
+    op.create_index("ix_snapshot_holds_snapshot_uuid", "snapshot_holds", ["snapshot_uuid"])
+    op.create_table(
+        "snapshot_checks",
+        Column("snapshot_uuid", String(36), primary_key=True),
+        Column("part", String(80), primary_key=True),
+        Column("disk", String(63), nullable=True),
+        Column("checked_at", BigInteger, nullable=False),
+        Column("damage", String(16), nullable=True),
+        **TABLE_OPTIONS,
+    )
+    op.create_index("ix_snapshot_checks_damage", "snapshot_checks", ["damage"])
+
+
+def _drop_chains() -> None:
+    op.drop_table("snapshot_checks")
+    op.drop_table("snapshot_holds")
+    op.drop_column("snapshot_hosts", "knows_chains_at")
+    op.drop_index("ix_disk_snapshots_verify_requested_at", "disk_snapshots")
+    op.drop_index("ix_disk_snapshots_pinned", "disk_snapshots")
+    for name in ("verify_requested_at", "verified_at", "pinned", "kept_bytes", "kept_disks", "sums_bytes", "links"):
+        op.drop_column("disk_snapshots", name)

@@ -1,0 +1,74 @@
+"""Holds keep the files of a snapshot, even if it is deleted.
+
+| holder                        | holds                                          | until                    |
+|-------------------------------|------------------------------------------------|--------------------------|
+| a snapshot with an increment  | that disk in each ancestor, not only its parent | it is deleted, or fails  |
+| a reader, under its own name  | whole snapshots, and what these hold           | it lets go, or `expires_at` |
+
+A hold is taken under the lock of a ready snapshot, whose own holds keep its ancestors meanwhile.
+
+compat(0.4.0): it knows no holds. So a held row is `pinned`, and a CHECK keeps such a row from the state `deleted`.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+
+WHOLE: Final = "*"  # in place of a disk's name: all files
+
+PIN = Sql("UPDATE disk_snapshots SET pinned = 1 WHERE uuid = :uuid AND state = 'ready'")
+INSERT = Sql("""
+    INSERT {ignore} INTO snapshot_holds (holder, snapshot_uuid, disk, expires_at)
+    VALUES (:holder, :uuid, :disk, {now} + :lasts_us)
+""")
+INHERIT = Sql("""
+    INSERT {ignore} INTO snapshot_holds (holder, snapshot_uuid, disk, expires_at)
+    SELECT :holder, snapshot_uuid, disk, {now} + :lasts_us FROM snapshot_holds WHERE holder = :uuid [AND disk = :disk]
+""")
+HELD_BY = Sql("SELECT DISTINCT snapshot_uuid FROM snapshot_holds WHERE holder = :holder [AND disk = :disk]")
+RENEW = Sql("UPDATE snapshot_holds SET expires_at = {now} + :lasts_us WHERE holder = :holder AND expires_at > {now}")
+RELEASE = Sql("DELETE FROM snapshot_holds WHERE holder = :holder")
+
+
+def hold_parent(db: Database, child_uuid: str, parent_uuid: str, disk_name: str) -> bool:
+    """False: the parent has been deleted."""
+
+    def work(conn: Connection) -> bool:
+        if not PIN.run(conn, uuid=parent_uuid).rowcount:
+            return False
+        INSERT.run(conn, holder=child_uuid, uuid=parent_uuid, disk=disk_name, lasts_us=None)
+        INHERIT.run(conn, holder=child_uuid, uuid=parent_uuid, disk=disk_name, lasts_us=None)
+        return True
+
+    return db.unit(work)
+
+
+def hold(db: Database, holder: str, uuids: Collection[str], seconds: int) -> None:
+    """Hold those that are ready, with their chains."""
+    lasts_us = seconds * 1_000_000
+
+    def work(conn: Connection) -> None:
+        RENEW.run(conn, holder=holder, lasts_us=lasts_us)
+        for uuid in sorted(uuids):
+            if PIN.run(conn, uuid=uuid).rowcount:
+                INSERT.run(conn, holder=holder, uuid=uuid, disk=WHOLE, lasts_us=lasts_us)
+                INHERIT.run(conn, holder=holder, uuid=uuid, disk=None, lasts_us=lasts_us)
+
+    db.unit(work)
+
+
+def held_by(db: Database, holder: str, disk_name: str | None = None) -> list[str]:
+    return HELD_BY.scalars(db, holder=holder, disk=disk_name)
+
+
+def renew(db: Database, holder: str, seconds: int) -> bool:
+    """False: the holds have expired, so their files may be gone."""
+    return db.unit(lambda conn: RENEW.run(conn, holder=holder, lasts_us=seconds * 1_000_000).rowcount > 0)
+
+
+def release(db: Database, holder: str) -> None:
+    db.unit(lambda conn: RELEASE.run(conn, holder=holder))
