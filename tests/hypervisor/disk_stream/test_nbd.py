@@ -46,8 +46,8 @@ def test_what_is_written_is_read_back_and_is_the_only_data(server, socket_path):
 
 def test_a_failed_request_has_the_errno_of_the_server(server, socket_path):
     with NbdClient(socket_path, "vda") as client, pytest.raises(NbdError) as failure:
-        client.write(3 * GIB, bytes(512))
-    assert failure.value.errno == errno.ENOSPC
+        client.read_into(3 * GIB, memoryview(bytearray(512)))
+    assert failure.value.errno == errno.EINVAL
 
 
 def test_an_unknown_export_is_refused(server, socket_path):
