@@ -68,7 +68,7 @@ def test_rebuilt_guest_keeps_its_address_when_the_revived_record_is_deleted(db, 
 
 
 def test_verify_ledger_reports_a_duplicate_even_without_its_rows(db, ctx, monkeypatch, capsys):
-    monkeypatch.setattr(ctl, "_database", lambda _config: nullcontext(db))
+    monkeypatch.setattr(ctl, "open_database", lambda _config: nullcontext(db))
     old = revived(ctx)
     assert duplicate_addresses.known(db) == duplicate_addresses.recomputed(db)
     fleet_setup.execute(db, "DELETE FROM shared_addresses")

@@ -1,14 +1,12 @@
 """`fleet ctl`: commands that run on a control host and use `DATABASE_URL` instead of the API."""
 
 import json
-import os
 import platform
-import pwd
 import re
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import asdict
 from datetime import UTC, datetime
 from functools import partial
@@ -23,6 +21,7 @@ from fleet.cli.completion import instance_option, node_option
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
+from fleet.cli.ledger_access import open_database, operator
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, console, note, plain, warn
 from fleet.cli.session import CliContext
@@ -58,7 +57,7 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
     from fleet.services.base.configuration import fallback_reservations
     from fleet.services.runtime import cluster_config
 
-    with _database(config) as database:
+    with open_database(config) as database:
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
@@ -72,7 +71,7 @@ def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
     from fleet.services.base.configuration import fallback_reservations
     from fleet.services.runtime import cluster_config
 
-    with _database(config) as database:
+    with open_database(config) as database:
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.reset(database, key, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
@@ -85,7 +84,7 @@ def get_config(cli: CliContext, key: Annotated[str | None, KEY] = None, config: 
     """Show one or all cluster-wide settings, with their defaults and last changes."""
     from fleet.services.runtime import cluster_config
 
-    with _database(config) as database:
+    with open_database(config) as database:
         if key is None:
             rows = [cluster_config.shown(entry) for entry in cluster_config.listing(database)]
             cli.output.listing(rows, ("key", "value", "default", "updated_at", "updated_by", "meaning"))
@@ -99,7 +98,7 @@ def migrate_db(cli: CliContext, config: Config = None) -> None:
     from fleet.ledger.checks import address_list
     from fleet.ledger.db import migrate
 
-    with _database(config) as database:
+    with open_database(config) as database:
         before = migrate.current(database)
         if before is not None and before < migrate.head() and database.is_galera():
             note("on Galera, the whole ledger waits while a table changes; guests keep running")
@@ -120,7 +119,7 @@ def hand_over_writer(
     """Make another member of the Galera cluster the writer, before you stop the present one."""
     from fleet.ledger.db.handover import hand_over
 
-    with _database(config) as database:
+    with open_database(config) as database:
         cli.output.record(hand_over(database, from_host)._asdict())
 
 
@@ -130,7 +129,7 @@ def redis_acl(cli: CliContext, config: Config = None) -> None:
     from fleet.ledger.nodes import node_names
     from fleet.queue.acl import node_rules
 
-    with _database(config) as database:
+    with open_database(config) as database:
         cli.output.json({name: node_rules(node_id) for name, node_id in sorted(node_names.ids(database).items())})
 
 
@@ -147,7 +146,7 @@ def record_certificates(cli: CliContext, config: Config = None) -> None:
     except ValidationError:
         form = '{"HOST": {"certificate": SECONDS, "authority": SECONDS}}'
         raise InvalidRequest(f"standard input must have the form {form}, with seconds since 1970") from None
-    with _database(config) as database:
+    with open_database(config) as database:
         expiries.record(database, by_host)
     cli.output.record({"hosts": len(by_host)})
 
@@ -161,7 +160,7 @@ def verify_ledger(cli: CliContext, config: Config = None) -> None:
     from fleet.ledger.checks import duplicate_addresses
     from fleet.ledger.checks.verify import verify
 
-    with _database(config) as database:
+    with open_database(config) as database:
         result = asdict(verify(database))
         duplicates = duplicate_addresses.recomputed(database)
     result["duplicate_addresses"] = [asdict(duplicate) for duplicate in duplicates]
@@ -186,7 +185,7 @@ def _list_obstacles(cli: CliContext, ledger_format: str, config: Config, *, forg
 
     if not re.fullmatch(r"r[0-9]{4}", ledger_format):
         raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0027, which is that of 0.4.0")
-    with _database(config) as database:
+    with open_database(config) as database:
         if forgets_history:
             deleted = forget_history(database, ledger_format)
             note(f"records deleted: {deleted}")
@@ -221,7 +220,7 @@ def snapshot(
     from fleet.services.base.view_cache import ViewCache
     from fleet.services.explaining.decisions import with_instances
 
-    with _database(config) as database:
+    with open_database(config) as database:
         configuration = Configuration(database, time.monotonic, settings_of(config))
         cache = ViewCache(database, configuration, time.monotonic, lambda: str(uuid4()))
         document = with_instances(database, cache.export()).to_json()
@@ -243,7 +242,7 @@ def replay_decisions(
     from fleet.cli.steps import steps
     from fleet.services.explaining.decisions import replay_last
 
-    with _database(config) as database, steps(console(error=True)) as bars:
+    with open_database(config) as database, steps(console(error=True)) as bars:
         result = replay_last(database, last, progress=partial(bars.count, "decisions"))
     differing = [{"decision": key, "difference": text} for key, text in result.differing.items()]
     if cli.output.is_json:
@@ -260,7 +259,7 @@ def find_weighted_affinity(cli: CliContext, config: Config = None) -> None:
     """List the instances that use the deprecated weighted affinity."""
     from fleet.services.explaining import weighted_affinity
 
-    with _database(config) as database:
+    with open_database(config) as database:
         rows = list(weighted_affinity.find(database))
     if not cli.output.is_human:
         cli.output.listing(rows, ("uuid", "namespace", "name", "affinity", "mapped_to", "mixed"))
@@ -295,7 +294,7 @@ def audit(
     limit = options.limit or 100
     cursor = None
     found: list[events.EventView] = []
-    with _database(config) as database:
+    with open_database(config) as database:
         named = []
         if kind == "instance" and by_name:
             named = audit_names.instances_named(database, key)
@@ -424,7 +423,7 @@ def backup(
 
     key_file = Path(settings_of(config).admin_key_file)
     now = datetime.now(UTC)
-    with _database(config) as database:
+    with open_database(config) as database:
         path = backups.take(database, folder, admin_key_file=key_file, host=platform.node(), now=now, keep=keep)
     cli.output.record({"archive": str(path)})
 
@@ -442,7 +441,7 @@ def load_backup(
 
     if not stopped:
         raise Misused("this replaces the whole database", "stop all daemons, then add --daemons-stopped")
-    with _database(config) as database:
+    with open_database(config) as database:
         manifest = backups.load(database, archive, Path(settings_of(config).admin_key_file))
         rows = discard_open_work(database, operator())
     cli.output.text(f"loaded the backup that {manifest.host} took at {manifest.taken_at}")
@@ -460,7 +459,7 @@ def after_restore(
 
     if not stopped:
         raise Misused("this ends all open work without undoing it", "stop all daemons, then add --daemons-stopped")
-    with _database(config) as database:
+    with open_database(config) as database:
         rows = discard_open_work(database, operator())
     cli.output.listing(rows, ("ended", "node", "uuid", "name"), title="tasks and operations")
 
@@ -513,18 +512,6 @@ def _print_domains(
 
 
 @contextmanager
-def _database(config: Path | None) -> Iterator["Database"]:
-    """Open the database. Inside the block, log events go to the system log instead of the terminal."""
-    from fleet import telemetry
-    from fleet.ledger.db.database import Database
-
-    settings = settings_of(config, "DATABASE_URL")
-    log = telemetry.system_log(settings.log_level, "fleet", telemetry.SYSTEM_LOG)
-    with log, closing(Database(settings.database_url, pool_size=2)) as database:
-        yield database
-
-
-@contextmanager
 def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     """Connect to the database and, through Redis, to the nodes' workers."""
     from fleet.queue.connection import connect
@@ -535,18 +522,8 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     from fleet.services.base.wake import Wake
 
     url = settings_of(config, "DATABASE_URL", "REDIS_URL").redis_url
-    with _database(config) as database, connect(url, blocking=True) as client:
+    with open_database(config) as database, connect(url, blocking=True) as client:
         wake = Wake(WakeUps(client))
         configuration = Configuration(database, time.monotonic)
         yield ControlContext(database, configuration, Questions(client).ask, wake, lambda: str(uuid4()))
         wake.flush(WAKE_SECONDS_MAX)
-
-
-def operator() -> str:
-    """Return the actor for audit events: the user who logged in, even under sudo, and the host."""
-    sudo_user = os.environ.get("SUDO_USER") if os.getuid() == 0 else None
-    try:
-        name = sudo_user or pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:
-        name = f"uid{os.getuid()}"
-    return f"ctl:{name}@{platform.node() or 'localhost'}"
