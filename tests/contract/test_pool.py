@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.findings import Verdict
@@ -63,9 +64,8 @@ class PoolRig:
         """Prepare a restore of the disk, to 2 GiB."""
         disk = Disk(name, 2, self.pool.name)
         self.volumes.folder.mkdir(parents=True, exist_ok=True)
-        file = self.volumes.folder / "snapshot.qcow2"
-        run_qemu_img("convert", "-c", "-f", "raw", "-O", "qcow2", self.raw_file(text), file)
-        pending = self.volumes.take_in(disk, file, 0, no_progress, never)
+        blocks = [(0, text.encode().ljust(BLOCK_BYTES))]
+        pending = self.volumes.take_in(disk, self.volumes.folder, blocks, needed_bytes=MIB, reserved_bytes=0)
         parts = {pending.final.basename: pending.temporary.location}
         swap = DiskSwap(f"{STAGING_PREFIX}1", {disk.pool: self.volumes})
         intent = Intent(

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from fleet.disk_stream.chain import StoredDisk
+from fleet.disk_stream.stored_file import StoredFile
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import ROOT
@@ -20,7 +22,8 @@ from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.image_file import read_facts
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
-from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, incoming, take_snapshot
+from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, incoming, stored, take_snapshot
+from tests.support.storage.stored_disks import chain_of, stored_file, sums_of
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 SPEC = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=2, request={"sleep_after_idle_seconds": 60})
@@ -89,16 +92,14 @@ def test_copy_keeps_saved_memory_and_restore_discards_it(driver: Hypervisor) -> 
 
 
 def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_path: Path) -> None:
-    source = DiskSource({ROOT: incoming(empty_disk(tmp_path))})
+    source = DiskSource({ROOT: stored(empty_disk(tmp_path))})
     with pytest.raises(HypervisorError) as caught:
         driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
     assert caught.value.fault is Fault.NO_SUCH_DOMAIN
 
     driver.install_disk(RESTORED, source, no_progress, never)
     driver.create(RESTORED)
-    unread = DiskSource(
-        {ROOT: replace(source.disks[ROOT], chunks=lambda: pytest.fail("the domain has its disk already"))}
-    )
+    unread = DiskSource({ROOT: StoredDisk([StoredFile(GIB, "", lambda *_: pytest.fail("the domain has its disk"))])})
     driver.install_disk(RESTORED, unread, no_progress, never)
     driver.create(RESTORED)
 
@@ -117,18 +118,19 @@ def test_disk_size_is_read_from_the_disk_in_every_state(driver: Hypervisor) -> N
 
 
 def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Path) -> None:
-    good = incoming(empty_disk(tmp_path))
+    good = stored(empty_disk(tmp_path))
     content = content_of(good)
+    other_sums = stored_file(sums_of(GIB, {3: b"new"}))
     problems = {
-        "is cut short": DiskSource({ROOT: replace(good, chunks=lambda: [content[:-1]])}),
-        "has more than": DiskSource({ROOT: replace(good, chunks=lambda: [content, b"\0"])}),
-        "its SHA-256 is": DiskSource({ROOT: replace(good, chunks=lambda: [content[:-1], b"\1"])}),
+        "a file ends after": DiskSource({ROOT: StoredDisk([replace(stored_file(content[:100]), size_bytes=GIB)])}),
+        "its SHA-256 is": DiskSource({ROOT: StoredDisk([stored_file(content, "0" * 64)])}),
+        "differs from its sum": DiskSource({ROOT: replace(chain_of([(GIB, {3: b"old"})]), sums=other_sums)}),
         "has 3 of its 4 bytes": DiskSource({ROOT: good}, variables=replace(incoming(b"vars"), chunks=lambda: [b"var"])),
-        "is truncated": DiskSource({ROOT: incoming(content[:100_000])}),
-        "its backing file": DiskSource({ROOT: incoming(empty_disk(tmp_path, base=tmp_path / "other.raw"))}),
-        "keeps its data in another file": DiskSource({ROOT: incoming(content[:79] + b"\4" + content[80:])}),
-        "is not a qcow2 file": DiskSource({ROOT: incoming(BOOT_SECTOR)}),
-        "too small for the snapshot, which has 3 GiB": DiskSource({ROOT: incoming(empty_disk(tmp_path, disk_gb=3))}),
+        "is truncated": DiskSource({ROOT: stored(content[:100_000])}),
+        "its backing file": DiskSource({ROOT: stored(empty_disk(tmp_path, base=tmp_path / "other.raw"))}),
+        "keeps its data in another file": DiskSource({ROOT: stored(content[:79] + b"\4" + content[80:])}),
+        "is not a qcow2 file": DiskSource({ROOT: stored(BOOT_SECTOR)}),
+        "too small for the snapshot, which has 3 GiB": DiskSource({ROOT: stored(empty_disk(tmp_path, disk_gb=3))}),
     }
     driver.create(SPEC)
     driver.save(UUID, no_progress, never)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fleet.disk_stream.chain import StoredDisk
 from fleet.hypervisor.contract import DiskSource, Hypervisor
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
@@ -10,6 +11,7 @@ from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.progress import never, no_progress
 from fleet.storage.incoming import IncomingFile
 from tests.hypervisor.image_files import digest
+from tests.support.storage.stored_disks import stored_file
 
 # Prints U on the serial port and halts.
 BOOT_SECTOR = bytes.fromhex("baf803b055eef4ebfd").ljust(510, b"\0") + b"\x55\xaa"
@@ -28,16 +30,21 @@ def incoming(content: bytes) -> IncomingFile:
     return IncomingFile(len(content), digest(content), lambda: [content[:1000], content[1000:]])
 
 
+def stored(content: bytes) -> StoredDisk:
+    return StoredDisk([stored_file(content)])
+
+
 def take_snapshot(driver: Hypervisor, uuid: str, names: tuple[str, ...] = (ROOT,)) -> DiskSource:
     copy = driver.copy_out(uuid, no_progress, never, names=names)
     variables = None if copy.variables is None else incoming(copy.variables.read_bytes())
-    source = DiskSource({name: incoming(disk.path.read_bytes()) for name, disk in copy.disks.items()}, variables)
+    source = DiskSource({name: stored(disk.path.read_bytes()) for name, disk in copy.disks.items()}, variables)
     driver.discard_copy(uuid)
     return source
 
 
-def content_of(file: IncomingFile) -> bytes:
-    return b"".join(file.chunks())
+def content_of(disk: StoredDisk) -> bytes:
+    [file] = disk.files
+    return file.read(0, file.size_bytes)
 
 
 def write_as_guest(driver: LibvirtHypervisor, uuid: str, *commands: str) -> None:

@@ -2,13 +2,15 @@
 
 from dataclasses import replace
 
+from fleet.disk_stream.chain import StoredDisk
 from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import never, no_progress
-from fleet.storage.incoming import check_disk, receive_file
+from fleet.storage.incoming_disk import IncomingDisk
 from tests.overlap.disks import read_file, write_file
 from tests.overlap.host_disks import HostDisks
+from tests.support.storage.stored_disks import stored_file
 
 
 class HostCopies(HostDisks):
@@ -70,8 +72,10 @@ class HostCopies(HostDisks):
         files = {}
         for disk in disks:
             draft = self.scratch / f"{next(self.numbers)}.qcow2"
-            receive_file(source.disks[disk.name], draft, no_progress, never)  # it would call these by the real clock
-            check_disk(draft, disk.size_gb)
+            [stored] = source.disks[disk.name].files
+            draft.write_bytes(stored.read(0, stored.size_bytes))
+            local = StoredDisk([stored_file(draft.read_bytes(), stored.sha256)])
+            list(IncomingDisk(local, disk, no_progress, never).blocks())  # it would call these by the real clock
             files[disk.name] = replace(read_file(draft), size_gb=disk.size_gb).after(self._entry("install"))
         source.before_swap()
         raise_if_cancelled(cancelled)

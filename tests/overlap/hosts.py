@@ -150,6 +150,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.SNAPSHOTS,
                 Feature.HARD_REBOOT,
                 Feature.PARTIAL_RESTORE,
+                Feature.INCREMENTS,
                 Feature.RESTART,
                 Feature.CUSTOM_RESOURCES,
                 Feature.HARDWARE,

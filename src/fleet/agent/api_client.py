@@ -117,6 +117,32 @@ class NodeApiClient:
             _log.warning("api.transfer_failed", url=host.url, reason=str(error))
             raise ApiUnavailable(f"{message}: {error}") from error
 
+    def fetch(self, path: str) -> bytes:
+        """GET some MiB from a path below the node's, on a kept connection. Each host gets one try."""
+        headers = {"Authorization": f"Bearer {self._token()}"}
+        failures = []
+        first = self._current
+        for host in self._hosts[first:] + self._hosts[:first]:
+            try:
+                answer = host.request(
+                    "GET",
+                    f"/nodes/{self._node}/{path}",
+                    None,
+                    headers,
+                    answer_seconds=ANSWER_SECONDS[Lane.STORE],
+                    repeatable=True,
+                )
+                if answer.status != HTTPStatus.OK:
+                    raise _error(answer.status, answer.data)
+            except (NoAnswer, _HostFailed) as error:
+                failures.append(f"{host.url}: {error}")
+                continue
+            if failures:
+                self._current = self._hosts.index(host)
+            return answer.data
+        _log.warning("api.transfer_failed", reason="; ".join(failures))
+        raise ApiUnavailable(f"the transfer between the node and the API failed ({'; '.join(failures)})")
+
     def close(self) -> None:
         for host in self._hosts:
             host.close()

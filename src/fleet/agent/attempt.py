@@ -163,11 +163,14 @@ class OperationAttempt:
         return self.worker.hypervisor_of(self.leased.node or "")
 
     def call(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Repeat the call for the length of a lease, so that a restart of the API costs no attempt."""
+        return self.repeating(lambda: self.control.call(call, self.leased, *args, **kwargs))
+
+    def repeating(self, request: Callable[[], R]) -> R:
+        """Repeat the request for the length of a lease, so that a restart of the API costs no attempt."""
         deadline = self.worker.monotonic() + self.lease_seconds
         while True:
             try:
-                return self.control.call(call, self.leased, *args, **kwargs)
+                return request()
             except ApiUnavailable:
                 if self.worker.monotonic() >= deadline:
                     raise

@@ -1,20 +1,16 @@
 """Giving a guest the disks of a snapshot: in place of its own, or before it is created or evacuated."""
 
-from collections.abc import Callable, Iterator
 from functools import partial
 
 from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.agent.snapshot_store import transfer_errors
+from fleet.agent.stored_disks import disk_source
 from fleet.hypervisor.contract import DiskSource, DomainSpec
-from fleet.model.disk_snapshot import VARIABLES
-from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.model.progress import never
 from fleet.services.operations.engine.definition import Definition
 from fleet.services.operations.snapshots import restore
-from fleet.storage.incoming import IncomingFile
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -37,13 +33,13 @@ def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkRe
         safeguard.require_sole_user(attempt, spec.pools, has_domain=has_domain)
         if attempt.leased.only_disks is not None and not job.is_partial:
             raise refused("a control host cannot restore single disks; upgrade all control hosts")
-        source = _source(attempt, job.definition, partial(_mark_replacing, attempt))
-        if not is_in_doubt:
-            _require_added_disks_absent(attempt, source)
-        attempt.fault("worker_before_hypervisor_replace_disk")
-        attempt.worker.free_slot()
         cancelled = never if is_in_doubt else attempt.cancelled
-        attempt.driver.install_disk(spec, source, attempt.progress, cancelled, replaces=True)
+        with disk_source(attempt, job.definition, partial(_mark_replacing, attempt), cancelled) as source:
+            if not is_in_doubt:
+                _require_added_disks_absent(attempt, source)
+            attempt.fault("worker_before_hypervisor_replace_disk")
+            attempt.worker.free_slot()
+            attempt.driver.install_disk(spec, source, attempt.progress, cancelled, replaces=True)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
@@ -79,36 +75,8 @@ def install_for_create(attempt: OperationAttempt, spec: DomainSpec, definition: 
     if definition.snapshot is None:
         return
     attempt.worker.free_slot()
-    source = _source(attempt, definition, attempt.renew_lease)
-    attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
+    with disk_source(attempt, definition, attempt.renew_lease, attempt.cancelled) as source:
+        attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
     attempt.fault("worker_after_hypervisor_install_disk")
     attempt.take_slot()
     attempt.renew_lease()
-
-
-def _source(attempt: OperationAttempt, definition: Definition, prove_lease: Callable[[], None]) -> DiskSource:
-    """Until `prove_lease` has returned, the driver has changed nothing."""
-    snapshot = definition.snapshot
-    assert snapshot is not None
-    chosen = snapshot.chosen(attempt.leased.only_disks)
-    contents = {disk.name: snapshot.disk_contents[disk.name] for disk in chosen}
-
-    def pieces_of(disk_name: str) -> Iterator[bytes]:
-        yield from attempt.store.download(attempt.leased, snapshot.part_of(disk_name))
-
-    def before_swap() -> None:
-        with transfer_errors():
-            prove_lease()
-
-    disks = {
-        name: IncomingFile(
-            content.size_bytes, content.sha256, partial(pieces_of, name), definition.unpacked_bytes.get(name, 0)
-        )
-        for name, content in contents.items()
-    }
-    variables = None
-    if ROOT in disks and VARIABLES in snapshot.contents:
-        content = snapshot.contents[VARIABLES]
-        download = partial(attempt.store.download, attempt.leased, VARIABLES)
-        variables = IncomingFile(content.size_bytes, content.sha256, download)
-    return DiskSource(disks, variables, before_swap)

@@ -12,7 +12,7 @@ from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, Invalid
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope
 from fleet.services.operations.engine.held_operation import Lease
-from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download
+from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download, read_range
 
 
 class StoreAccess(Protocol):
@@ -23,6 +23,9 @@ class StoreAccess(Protocol):
     def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None: ...
 
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]: ...
+
+    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
+        """Read from one of the `DiskFiles`. Its errors still need `transfer_errors`, so that a caller can repeat it."""
 
 
 @contextmanager
@@ -48,6 +51,10 @@ class StoreOverApi:
         with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
             yield from pieces
 
+    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
+        path = _path(leased, f"disks/{disk_name}/files/{sha256}")
+        return self.control.fetch(f"{path}&offset={span.start}&count={len(span)}")
+
 
 def _path(leased: LeasedOperation, part: str) -> str:
     return f"operations/{leased.uuid}/snapshot/{part}?lease={leased.number}"
@@ -68,6 +75,10 @@ class StoreOnThisHost:
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
         with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:
             yield from file
+
+    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
+        lease = Lease(leased.uuid, leased.number)
+        return read_range(self.control, lease, disk_name=disk_name, sha256=sha256, span=span)
 
 
 def store_access(settings: Settings, control: ControlPlane, node: str) -> StoreAccess:

@@ -3,20 +3,26 @@
 import time
 from collections.abc import AsyncIterator
 from contextlib import closing
-from typing import Final
+from typing import Annotated, Final
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
+from fastapi import Path, Query
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
 from fleet.api.protocol import UPLOAD
+from fleet.disk_stream.stored_file import RANGE_BYTES_MAX
 from fleet.model.input_errors import invalid
 from fleet.services.disk_snapshots.store import Upload
 from fleet.services.operations.snapshots.snapshot_transfers import CHECK_SECONDS, PIECE_BYTES, Download
 
 BINARY: Final = "application/octet-stream"
 FILE_CONTENT: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "binary"}}}}
+
+FileDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the SHA-256 of the file")]
+RangeOffset = Annotated[int, Query(ge=0, le=2**62, description="the first byte")]
+RangeCount = Annotated[int, Query(ge=1, le=RANGE_BYTES_MAX, description="the answer has fewer only at the file's end")]
 
 
 async def receive(request: Request, upload: Upload, threads: CapacityLimiter) -> None:

@@ -1,16 +1,17 @@
 """`client.snapshots`."""
 
 import hashlib
+import io
 import math
 import os
 import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypedDict, Unpack
+from typing import Any, BinaryIO, Final, NamedTuple, TypedDict, Unpack
 
 from fleet.client import waiting
-from fleet.client.errors import ClientError, InvalidArgument, UnexpectedResponse, reason
+from fleet.client.errors import ApiError, ClientError, InvalidArgument, UnexpectedResponse, reason
 from fleet.client.file_body import FileBody
 from fleet.client.images import file_sha256
 from fleet.client.instances import InstanceReference, instance_path, reference_of
@@ -26,6 +27,11 @@ CANCEL_SECONDS: Final = 5
 
 SnapshotReference = str | Snapshot
 OnImportProgress = Callable[[str, int, int], object]  # "read" or "sent", the bytes so far, and those of all files
+
+
+class ExportedFile(NamedTuple):
+    size_bytes: int
+    sha256: str
 
 
 class ImportOptions(TypedDict, total=False):
@@ -66,35 +72,57 @@ class Snapshots:
         on_progress: Callable[[int], object] | None = None,
         *,
         disk: str = ROOT,
-    ) -> None:
-        """Download a disk as qcow2. The file appears only if its SHA-256 is right.
+    ) -> ExportedFile:
+        """Download a disk as one whole qcow2. The file appears only if it has matched its SHA-256, or its sums.
 
-        `on_progress` gets the bytes so far.
+        `on_progress` gets the bytes so far, of the disk's `size_bytes`.
         """
         found = self.get(snapshot)
-        sha256 = disk_of(found, disk).sha256
+        held = disk_of(found, disk)
         target = Path(file)
-        digest = hashlib.sha256()
+        report = on_progress or (lambda _done_bytes: None)
         with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as folder:
             temporary = Path(folder, "disk")
             temporary.touch(mode=0o600)  # a disk holds its guest's secrets
-            with temporary.open("wb") as output:
-
-                def write(chunk: bytes) -> None:
-                    output.write(chunk)
-                    digest.update(chunk)
-                    if on_progress:
-                        on_progress(output.tell())
-
-                self._session.download(
-                    with_query(f"{_path(found)}/disk", {"disk": None if disk == ROOT else disk}), write
-                )
+            with temporary.open("r+b") as output:
+                try:
+                    sha256 = self._download_whole(found, held, output, report)
+                except ApiError as refusal:
+                    if refusal.problem.get("state") != "increment":
+                        raise
+                    sha256 = self._join_chain(found, held, output, report)
                 output.flush()
                 os.fsync(output.fileno())
-            if digest.hexdigest() != sha256:
-                problem = f"its SHA-256 is {digest.hexdigest()}, not {sha256}"
-                raise UnexpectedResponse(f"snapshot {found.name} is damaged: {problem}")
+            exported = ExportedFile(temporary.stat().st_size, sha256)
             temporary.replace(target)
+        return exported
+
+    def _download_whole(
+        self, snapshot: Snapshot, disk: SnapshotDisk, output: BinaryIO, report: Callable[[int], object]
+    ) -> str:
+        digest = hashlib.sha256()
+
+        def write(chunk: bytes) -> None:
+            output.write(chunk)
+            digest.update(chunk)
+            report(output.tell())
+
+        query = {"disk": None if disk.name == ROOT else disk.name}
+        self._session.download(with_query(f"{_path(snapshot)}/disk", query), write)
+        if digest.hexdigest() != disk.sha256:
+            problem = f"its SHA-256 is {digest.hexdigest()}, not {disk.sha256}"
+            raise UnexpectedResponse(f"snapshot {snapshot.name} is damaged: {problem}")
+        return digest.hexdigest()
+
+    def _join_chain(
+        self, snapshot: Snapshot, disk: SnapshotDisk, output: io.BufferedRandom, report: Callable[[int], object]
+    ) -> str:
+        from fleet.client.snapshot_export import ChainExport  # noqa: PLC0415 - commands start faster without zstd
+
+        export = ChainExport(self._session, _path(snapshot), disk.name)
+        export.write(output, snapshot.name, lambda done, total: report(disk.size_bytes * done // total))
+        output.seek(0)
+        return hashlib.file_digest(output, "sha256").hexdigest()
 
     def check_import(self, name: str, **options: Unpack[ImportOptions]) -> None:
         """Raise what an import would be refused with now, whatever its files."""

@@ -16,6 +16,7 @@ from pathlib import Path
 from threading import Event
 from typing import Final, Protocol
 
+from fleet.disk_stream.chain import StoredDisk
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
@@ -164,7 +165,7 @@ class DiskCopyOut:
 class DiskSource:
     """The files of a snapshot on their way to a node."""
 
-    disks: Mapping[str, IncomingFile]  # by name
+    disks: Mapping[str, StoredDisk]  # by name
     variables: IncomingFile | None = None
     before_swap: Callable[[], None] = lambda: None  # runs when all disks are ready; if it raises, nothing changes
 
@@ -298,8 +299,8 @@ class Hypervisor(Protocol):
         | is off or saved | nothing happens: an earlier attempt created it | it gets the disk and loses saved memory |
         | has a process | likewise | REFUSED |
 
-        Nothing changes before the files have their size and SHA-256 and each disk is a qcow2 that names no other file
-        and fits its size; otherwise REFUSED with `by_request`. A disk that the domain lacks is added to it.
+        Nothing changes before each disk has matched its sums or its SHA-256, names no other file and fits its size;
+        otherwise REFUSED with `by_request`, such as `SnapshotDamaged`. A disk that the domain lacks is added to it.
         With `replaces`, `source` may lack the root disk. The guest then boots as before, with its own UEFI variables.
         After UNFINISHED, or a kill at that point, the next call that uses the disks completes the installation first.
         """

@@ -52,6 +52,14 @@ class Link:
     depth: int = 0  # the number of its ancestors
 
 
+@dataclass(frozen=True, slots=True)
+class DiskFiles:
+    """All that a reader of one disk needs."""
+
+    chain: tuple[Content, ...]  # the newest first, and the full copy last
+    sums: Content | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskSnapshot:
     uuid: str

@@ -16,6 +16,7 @@ class Feature(StrEnum):
     NEW_MACHINE_ID = "new_machine_id"  # writes the seed that gives a clone its own /etc/machine-id
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
+    INCREMENTS = "increments"  # installs a disk that is stored as a chain of increments
     ATTACH = "attach"
     RESCUE = "rescue"  # boots a guest from a temporary disk
     HARD_REBOOT = "hard_reboot"

@@ -1,4 +1,4 @@
-"""Receiving the files of a snapshot on a node, and checking them before any program opens them."""
+"""Receiving a whole file of a snapshot on a node, such as its UEFI variables."""
 
 import hashlib
 import os
@@ -9,9 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.model.driver_errors import file_errors, raise_if_cancelled, unfit_request
-from fleet.model.image import ImageFormat
 from fleet.model.progress import Cancelled, Progress, ProgressReport
-from fleet.storage.formats.image_file import BadImage, read_facts
 
 REPORT_SECONDS: Final = 0.5
 
@@ -21,7 +19,6 @@ class IncomingFile:
     size_bytes: int
     sha256: str
     chunks: Callable[[], Iterable[bytes]]  # called at most once; its errors pass through the driver
-    unpacked_bytes: int = 0  # 0: unknown, or it is not compressed
 
 
 def receive_file(source: IncomingFile, path: Path, progress: Progress, cancelled: Cancelled) -> None:
@@ -51,17 +48,3 @@ def receive_file(source: IncomingFile, path: Path, progress: Progress, cancelled
         with file_errors(problem):
             file.flush()
             os.fsync(file.fileno())
-
-
-def check_disk(path: Path, disk_gb: int) -> None:
-    """Refuse anything but a complete qcow2 of at most `disk_gb` that names no other file."""
-    with file_errors("the snapshot cannot be read"), path.open("rb") as file:
-        try:
-            facts = read_facts(file, "the snapshot", path.stat().st_size)
-        except BadImage as error:
-            problem, _, _remedy_for_images = str(error).partition(";")
-            raise unfit_request(problem) from error
-    if facts.format is not ImageFormat.QCOW2:
-        raise unfit_request("the snapshot is not a qcow2 file")
-    if facts.min_disk_gb > disk_gb:
-        raise unfit_request(f"a disk of {disk_gb} GiB is too small for the snapshot, which has {facts.min_disk_gb} GiB")

@@ -17,11 +17,12 @@ Another program can keep a pool from removing something, as with an RBD snapshot
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from fleet.disk_stream.chain import Block
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, unfit_request
 from fleet.model.findings import Finding
@@ -32,7 +33,6 @@ from fleet.model.units import GIB
 from fleet.storage.files import is_present
 from fleet.storage.formats.qemu_img import Watch
 from fleet.storage.home import VARIABLES
-from fleet.storage.incoming import IncomingFile
 from fleet.storage.listings import shared_listings
 from fleet.storage.volume import PendingVolume, Volume
 
@@ -312,18 +312,18 @@ class GuestVolumes(ABC):
     def discard_copy(self, tag: str) -> None: ...
 
     @abstractmethod
-    def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
-        """REFUSED unless the files can be downloaded and taken in, one after the other."""
-
-    @abstractmethod
     def take_in(
-        self, disk: Disk, file: Path, reserved_bytes: int, progress: Progress, cancelled: Cancelled
+        self, disk: Disk, folder: Path, blocks: Iterable[Block], *, needed_bytes: int, reserved_bytes: int
     ) -> PendingVolume:
-        """Turn a snapshot's checked qcow2 file below `folder` into a volume of the disk's size, for `Staging.add`."""
+        """Write the blocks of a snapshot into a new volume of the disk's size, durably, for `Staging.add`.
+
+        `folder` lies below `self.folder`. `needed_bytes` is the room that the blocks take. After any error, also of
+        `blocks`, the volume waits for `discard_taken_in`.
+        """
 
     @abstractmethod
     def discard_taken_in(self, folder: Path | None = None) -> None:
-        """Delete the unstaged volumes from the files of this folder, or of all nodes. The caller removes the folder."""
+        """Delete the unstaged volumes that belong to this folder, or to all nodes. The caller removes the folder."""
 
     @abstractmethod
     def staging(self, name: str) -> Staging:

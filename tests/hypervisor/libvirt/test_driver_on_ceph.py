@@ -30,7 +30,7 @@ from fleet.storage.markers import Markers
 from fleet.storage.rbd.forks import RbdClone
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware, watching_variables
-from tests.hypervisor.snapshot_files import IMAGE_CONTENT, incoming, put_disk_image, take_snapshot, write_as_guest
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, stored, take_snapshot, write_as_guest
 from tests.servers import wait_until
 from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
 
@@ -101,7 +101,7 @@ def test_nothing_opens_or_deletes_a_disk_that_another_host_has_open(drivers, cep
     assert_waits(lambda: there.create(taken_over))
     assert there.domains() == []
     write_empty_qcow2(tmp_path / "blank", GIB, None)
-    snapshot = DiskSource({ROOT: incoming((tmp_path / "blank").read_bytes())})
+    snapshot = DiskSource({ROOT: stored((tmp_path / "blank").read_bytes())})
     here.save(UUID, no_progress, never)
     there.create(taken_over)  # it has no file of the image
     write_as_guest(there, UUID, WRITE)

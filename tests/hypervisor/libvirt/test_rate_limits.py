@@ -14,7 +14,7 @@ from fleet.model.units import MIB
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny
-from tests.hypervisor.snapshot_files import incoming
+from tests.hypervisor.snapshot_files import stored
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
@@ -106,7 +106,7 @@ def test_restored_guest_keeps_its_limit(driver, libvirt_host, hosts_folder):
     blank = hosts_folder / "blank.qcow2"
     libvirt_host.run(["qemu-img", "create", "-f", "qcow2", blank, "1G"])
     restored = replace(LIMITED, own_disk=True, data_disks=(*LIMITED.data_disks, Disk("second", 1)))
-    source = DiskSource({disk.name: incoming(blank.read_bytes()) for disk in restored.disks})
+    source = DiskSource({disk.name: stored(blank.read_bytes()) for disk in restored.disks})
 
     driver.install_disk(restored, source, no_progress, never, replaces=True)
     libvirt_host.run(["virsh", "start", UUID])

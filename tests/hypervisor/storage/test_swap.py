@@ -18,11 +18,11 @@ from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from fleet.storage.directory.folders import MARKER_FILE
-from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.formats.qcow2 import Qcow2Header, Qcow2Tables
 from fleet.storage.swap import DiskSwap
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, marked_pool, open_driver, remove_domains
 from tests.hypervisor.single_guest import EMPTY, UUID
-from tests.hypervisor.snapshot_files import incoming
+from tests.support.storage.stored_disks import chain_of, stored_file, sums_of
 
 KEPT = Disk("kept", 1, "bulk", snapshot=False)
 GUEST = replace(EMPTY, starts=False, data_disks=(Disk("data", 1, "bulk"), Disk("logs", 1, "bulk"), KEPT))
@@ -33,17 +33,15 @@ STEPS_MAX = 200
 
 
 class RestoringNode:
-    """A node whose pools are shared, and a snapshot whose files end with the names of their disks."""
+    """A node whose pools are shared, and a snapshot whose disks begin with their names."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.connection = import_libvirt()[0].open(TEST_DRIVER)
         self.pools = {name: marked_pool(folder / name, name) for name in ("bulk", "fast")}
         self.driver = self.node("a", shared=folder)
-        write_empty_qcow2(folder / "empty", 2**30)
-        empty = (folder / "empty").read_bytes()
         names = (ROOT, "data", "logs", "again")
-        self.source = DiskSource({name: incoming(empty + name.encode().rjust(8, b"\0")) for name in names})
+        self.source = DiskSource({name: chain_of([(2**30, {0: name.encode()})]) for name in names})
 
     def node(self, name: str, shared: Path | None) -> LibvirtHypervisor:
         return open_driver(TEST_DRIVER, self.folder / name, migration_uri=name, shared=shared, **self.pools)
@@ -104,8 +102,10 @@ class RestoringNode:
             if path.suffix == ".mark":
                 continue
             with path.open("rb") as file:
-                file.seek(-8, os.SEEK_END)
-                found[path.name] = file.read().strip(b"\0").decode() or "old"
+                header = Qcow2Header.parse(file.read(512))
+                is_raw = path.suffix == ".raw"
+                sector = b"" if is_raw else Qcow2Tables(file, path.stat().st_size, header).first_sector()
+            found[path.name] = sector.strip(b"\0").decode() or "old"
         return found
 
     def defined(self) -> set[str]:
@@ -260,7 +260,8 @@ def test_offline_pool_and_damaged_last_disk_change_nothing(site: RestoringNode) 
     assert list((site.folder / "fast").iterdir()) == []
 
     marked_pool(site.folder / "fast")
-    site.source = DiskSource({**site.source.disks, "again": replace(site.source.disks["again"], sha256="0" * 64)})
+    damaged = replace(site.source.disks["again"], sums=stored_file(sums_of(2**30, {0: b"other"})))
+    site.source = DiskSource({**site.source.disks, "again": damaged})
     with pytest.raises(HypervisorError, match="damaged"):
         site.restore()
     assert (site.contents(), set(site.folder.glob(f"*/{UUID}/**/*"))) == (OLD, before)

@@ -72,6 +72,7 @@ class FakeCeph:
     def node(self) -> RbdImages:
         images = RbdImages(self, "vms", "standin1")
         images.fill = lambda name, file, *_: self.put(images.location(name), file.read_bytes())
+        images.write_blocks = lambda name, blocks: self.put(images.location(name), b"".join(dict(blocks).values()))
         return images
 
     def put(self, location: str, content: bytes) -> None:

@@ -28,7 +28,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.api.snapshot_streams import FILE_CONTENT, streamed
+from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileDigest, RangeCount, RangeOffset, streamed
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
@@ -41,7 +41,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, reading
 from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.snapshots.restore import restore_instance
@@ -133,6 +133,16 @@ class SnapshotAnswer(ResponseModel):
     operation_id: str = source("operation_uuid")
     created_at: Timestamp
     taken_at: Timestamp | None = Field(description="When the copy began")
+
+
+class StoredFileAnswer(ResponseModel):
+    size_bytes: int
+    sha256: str
+
+
+class DiskFilesAnswer(ResponseModel):
+    chain: list[StoredFileAnswer] = Field(description="qcow2 files: the newest increment first, the full copy last")
+    sums: StoredFileAnswer | None = Field(description="The sums of the disk's blocks; an import has none")
 
 
 def answer_of(snapshot: DiskSnapshot) -> SnapshotAnswer:
@@ -274,12 +284,58 @@ async def delete_snapshot(
 async def export_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
 ) -> Response:
-    """Download one disk of a snapshot as a qcow2 file. Compare it with that disk's `sha256`."""
+    """Download one disk of a snapshot as a qcow2 file. Compare it with that disk's `sha256`.
+
+    A disk that is stored as an increment gets a 409. Join its `files` instead, as the clients do.
+    """
     found = await run_sync(_find, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
     content = catalogue.content_of(found, disk)
+    reading.require_whole_files(found, [disk], "upgrade the client, and use `fleet snapshot export`")
     file = await run_sync(DiskSnapshotStore(ctx.settings).open, found, found.part_of(disk), limiter=_exports)
     response = streamed(Download(file, content.size_bytes), _exports)
     stem = f"{found.name}-{disk}" if found.holds_data_disks else found.name
     response.headers["Content-Disposition"] = f'attachment; filename="{stem}.qcow2"'
     return response
+
+
+@router.get("/snapshots/{snapshot}/files", operation_id="snapshot_files", responses=errors(404, 409))
+def list_files(
+    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
+) -> DiskFilesAnswer:
+    """List the stored files that make up one disk of a snapshot."""
+    files = reading.files_of(ctx.database, _find_holding(ctx, caller, snapshot, namespace, disk), disk)
+    chain = [StoredFileAnswer.of(content) for content in files.chain]
+    return DiskFilesAnswer(chain=chain, sums=files.sums and StoredFileAnswer.of(files.sums))
+
+
+@router.get(
+    "/snapshots/{snapshot}/files/{sha256}",
+    operation_id="snapshot_read_file",
+    response_class=Response,
+    responses={200: FILE_CONTENT, **errors(404, 409)},
+)
+async def read_file(
+    *,
+    ctx: ContextDep,
+    caller: CallerDep,
+    snapshot: Reference,
+    sha256: FileDigest,
+    offset: RangeOffset,
+    count: RangeCount,
+    namespace: InNamespace = None,
+    disk: HeldDiskName = ROOT,
+) -> Response:
+    """Download a range of one of these files."""
+    found = await run_sync(_find_holding, ctx, caller, snapshot, namespace, disk)
+    store = DiskSnapshotStore(ctx.settings)
+    span = range(offset, offset + count)
+    read = partial(reading.read_range, ctx.database, store, found, disk_name=disk, sha256=sha256, span=span)
+    return Response(await run_sync(read, limiter=_exports), media_type=BINARY)
+
+
+def _find_holding(ctx: Context, caller: Caller, reference: str, namespace: str | None, disk: str) -> DiskSnapshot:
+    found = _find(ctx, caller, reference, namespace)
+    catalogue.require_ready(found)
+    catalogue.content_of(found, disk)  # refuses a disk that it lacks
+    return found

@@ -1,5 +1,6 @@
 """The files of disk snapshots, for the node that holds an operation's lease. The OpenAPI document omits them."""
 
+from functools import partial
 from typing import Annotated, Final
 
 from anyio import CapacityLimiter
@@ -10,13 +11,14 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import ContextDep, NodeOrAdminDep
 from fleet.api.routing import make_router
-from fleet.api.snapshot_streams import receive, streamed
+from fleet.api.snapshot_streams import BINARY, FileDigest, RangeCount, RangeOffset, receive, streamed
+from fleet.model.data_disks import NAME_PATTERN
 from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.held_operation import Lease
-from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download
+from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download, read_range
 
 router = make_router("nodes", "/nodes/{name}/operations/{uuid}/snapshot")
 _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports use them
@@ -45,3 +47,20 @@ async def upload_part(
 async def download_part(ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, part: Part, lease: LeaseNumber) -> Response:
     download = await run_sync(open_download, _scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
     return streamed(download, _threads)
+
+
+@router.get("/disks/{disk}/files/{sha256}", include_in_schema=False)
+async def download_range(
+    *,
+    ctx: ContextDep,
+    caller: NodeOrAdminDep,
+    uuid: str,
+    disk: Annotated[str, Path(pattern=f"^{NAME_PATTERN}$")],
+    sha256: FileDigest,
+    lease: LeaseNumber,
+    offset: RangeOffset,
+    count: RangeCount,
+) -> Response:
+    span = range(offset, offset + count)
+    read = partial(read_range, _scope(ctx, caller), Lease(uuid, lease), disk_name=disk, sha256=sha256, span=span)
+    return Response(await run_sync(read, limiter=_threads), media_type=BINARY)

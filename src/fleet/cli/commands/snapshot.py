@@ -117,7 +117,7 @@ def export(
     disk: Annotated[list[str] | None, Option(metavar="NAME", help="The disk to download; default: root")] = None,
     force: Annotated[bool, Option("--force", help="Replace the file if it exists")] = False,
 ) -> None:
-    """Download one disk of a snapshot as a qcow2 file. The file appears only if its SHA-256 is right."""
+    """Download one disk of a snapshot as a whole qcow2 file. The file appears only once it is checked."""
     disk_name, *further_names = disk or [ROOT]  # a list, because typer would silently keep only the last name
     if further_names:
         raise Misused("--disk is given more than once, but a file holds one disk", "export each disk to its own file")
@@ -137,13 +137,13 @@ def export(
 
     try:
         with StatusLine(cli.output) as status:
-            cli.api.snapshots.export(found, target, show, disk=chosen.name)
+            exported = cli.api.snapshots.export(found, target, show, disk=chosen.name)
     except OSError as error:
         raise CliRefusal({"code": "failed", "detail": f"{target} cannot be written: {reason(error)}"}) from None
     except UnexpectedResponse as error:
         raise CliRefusal({"code": "failed", "detail": error.message}) from None
     cli.output.record(
-        {"file": str(target), "disk": chosen.name, "size_bytes": chosen.size_bytes, "sha256": chosen.sha256}
+        {"file": str(target), "disk": chosen.name, "size_bytes": exported.size_bytes, "sha256": exported.sha256}
     )
 
 

@@ -216,7 +216,7 @@ class LibvirtHypervisor(Hypervisor):
             if filters.can_filter(self._libvirt, connection, host):
                 features.append(Feature.FILTER)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
-                features += [Feature.SNAPSHOTS, Feature.PARTIAL_RESTORE]
+                features += [Feature.SNAPSHOTS, Feature.PARTIAL_RESTORE, Feature.INCREMENTS]
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),

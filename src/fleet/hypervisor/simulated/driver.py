@@ -39,7 +39,8 @@ from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import only_fields
 from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
-from fleet.storage.incoming import check_disk, receive_file
+from fleet.storage.incoming import receive_file
+from fleet.storage.incoming_disk import IncomingDisk
 
 MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
@@ -144,15 +145,15 @@ class SimulatedHypervisor(Hypervisor):
             return
         self._wait("install_disk", "downloading the snapshot", progress, cancelled)
         disks = [disk for disk in spec.disks if disk.name in source.disks]
-        temporary = self._copies_of(spec.uuid) / "incoming.qcow2"
+        temporary = self._copies_of(spec.uuid) / "variables"
         with file_errors("the snapshot cannot be written"):
             temporary.parent.mkdir(exist_ok=True)
         try:
             if source.variables is not None:
                 receive_file(source.variables, temporary, no_progress, cancelled)
             for disk in disks:
-                receive_file(source.disks[disk.name], temporary, progress, cancelled)
-                check_disk(temporary, disk.size_gb)
+                for _block in IncomingDisk(source.disks[disk.name], disk, progress, cancelled).blocks():
+                    pass
             source.before_swap()
         finally:
             self.discard_copy(spec.uuid)

@@ -1,4 +1,4 @@
-"""Tells a node before a download how much room the disks of a snapshot need."""
+"""compat(0.4.0): tells its workers before a download how much room the disks of a snapshot need."""
 
 from contextlib import suppress
 from typing import Final

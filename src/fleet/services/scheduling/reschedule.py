@@ -40,6 +40,7 @@ from fleet.model.stored_request import without_fields
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import reading
 from fleet.services.scheduling import machine_choice, placed_event
 from fleet.services.scheduling.admit import Planner
 from fleet.services.scheduling.decided import Applicant, Candidate
@@ -187,6 +188,9 @@ def original_request(ctx: Context, instance: InstanceView, *, has_network_root: 
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)
+    # Until it has a guest, its next node must read its snapshot.
+    if not instance.guest and (features := reading.needed_features(ctx.database, instance.request.get("snapshot"))):
+        body["features"] = features
     if ctx.configuration().needs_present_network and not body.get("networks"):
         body["present_network"] = reported_network(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None

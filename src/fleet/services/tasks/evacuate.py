@@ -36,6 +36,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
+from fleet.services.disk_snapshots import reading
 from fleet.services.inventory import nodes
 from fleet.services.operations.boot import second_copies
 from fleet.services.operations.moves.forecast import Forecast
@@ -236,6 +237,13 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
     return restart_plan.plan_verdicts(ctx, task, node, details)
 
 
+def _able_to_restore(ctx: Context, nodes: Sequence[str], details: VerdictDetails) -> list[str]:
+    needed = [Feature(name) for name in reading.needed_features(ctx.database, details.snapshot, details.only_disks)]
+    if details.only_disks is not None:
+        needed.append(Feature.PARTIAL_RESTORE)
+    return [name for name in nodes if all(has_feature(ctx.database, name, feature) for feature in needed)]
+
+
 def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> Move | Leaver:
     """Return what to place, or the move with its verdict if it needs no destination or cannot have one now."""
     instance = instances.get(ctx.database, move.instance_uuid)
@@ -273,8 +281,7 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if task.id and (objection := second_copies.objection_to_boot(ctx.database, instance)):
         return replace(move, state=MoveState.WAITING, why=objection.reason)
     able = receivers(source, peers.values(), way, shared_pools)
-    if details.only_disks is not None:
-        able = [name for name in able if has_feature(ctx.database, name, Feature.PARTIAL_RESTORE)]
+    able = _able_to_restore(ctx, able, details)
     current = ChargedInstance(instance, held[0], node.name)
     arriving = _with_disks(current, disk_actions.data_disks_of(verdict.disk_actions))
     needed = loss.needed_by_others(instance.uuid)

@@ -26,6 +26,7 @@ from fleet.services.operations.creation.new_instance import (
     placement_request,
     prepare,
     replayed,
+    snapshot_needs,
     with_image,
 )
 from fleet.services.scheduling import survival_proof
@@ -41,7 +42,8 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     request = joining.resolved(ctx, namespace, drop_zero_amounts(ctx.database, request))
     since = now_us(ctx.database)
     frame = ctx.views.peek().frame
-    placement = placement_request(namespace, *with_image(ctx, namespace, request))
+    completed, image = with_image(ctx, namespace, request)
+    placement = placement_request(namespace, completed, image, **snapshot_needs(ctx, completed))
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params=MakeRoomParams(since=since).stored())
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX

@@ -1,13 +1,13 @@
 """What a guest has in the folder POOL/UUID."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
+from fleet.disk_stream.chain import Block
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.driver_errors import raise_if_cancelled
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.units import GIB
 from fleet.storage.directory import disk_files
@@ -25,13 +25,11 @@ from fleet.storage.directory.disk_files import (
 )
 from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.directory.staging import StagingFolder
-from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
+from fleet.storage.directory.unpacking import unpack_disk
 from fleet.storage.file_locks import require_unlocked
 from fleet.storage.files import files_in, is_present, make_folder, rename_durably, require_room, sync_folder
-from fleet.storage.formats import qemu_img
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.qcow2 import virtual_bytes
-from fleet.storage.incoming import IncomingFile
 from fleet.storage.pool import STAGING_PREFIX, Aside, GuestVolumes, Staging, require_fits_image
 from fleet.storage.volume import PendingVolume, Volume
 
@@ -153,15 +151,14 @@ class DirectoryVolumes(GuestVolumes):
     def discard_copy(self, tag: str) -> None:
         (self.folder / (tag + _COPY_SUFFIX)).unlink(missing_ok=True)
 
-    def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
-        self.require_room(peak_bytes(files), reserved_bytes, f"the snapshot in pool {self.pool}")
-
     def take_in(
-        self, disk: Disk, file: Path, reserved_bytes: int, progress: Progress, cancelled: Cancelled
+        self, disk: Disk, folder: Path, blocks: Iterable[Block], *, needed_bytes: int, reserved_bytes: int
     ) -> PendingVolume:
-        unpack_disk(file, self.pool, reserved_bytes, progress, cancelled)
-        if virtual_bytes(file) < disk.size_gb * GIB:
-            qemu_img.grow(file, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
+        file = folder / f"{uuid4().hex}.qcow2"  # a stalled worker must not take another attempt's file for its own
+        file.touch(mode=0o600)
+        unpack_disk(
+            file, disk.size_gb * GIB, blocks, needed_bytes=needed_bytes, reserved_bytes=reserved_bytes, pool=self.pool
+        )
         file.chmod(DISK_MODE)
         path = path_for(self.folder, disk.name, own_disk=True, base=None)
         final = Volume.of_file(path, direct_io=allows_direct_io(file))

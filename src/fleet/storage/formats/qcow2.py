@@ -203,4 +203,9 @@ def unpacked_bytes(file: Readable, size: int) -> int:
     if not allocation.is_compressed:
         return 0
     data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
-    return data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB
+    return with_tables(data_bytes, header.disk_bytes)
+
+
+def with_tables(data_bytes: int, disk_bytes: int) -> int:
+    """Return the room for an uncompressed qcow2 with so much data."""
+    return data_bytes + disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import HypervisorError, refused, unfit_request
+from fleet.model.driver_errors import HypervisorError, refused
 
 PROGRAM: Final = "qemu-img"
 # zstd is several times as fast as zlib, and every supported QEMU reads it.
@@ -23,19 +23,9 @@ def compress_export(socket: Path, export: str, target: Path, watch: Watch) -> No
     _run(["convert", "-p", *COMPRESSED_QCOW2, "--image-opts", source, str(target)], watch)
 
 
-def grow(disk: Path, size_bytes: int, watch: Watch) -> None:
-    _run(["resize", "-f", "qcow2", str(disk), str(size_bytes)], watch)
-
-
 def compress_file(source: Path, source_format: str, target: Path, watch: Watch) -> None:
     """The caller must have checked which other files the source names."""
     _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
-
-
-def unpack(source: Path, target: Path, watch: Watch) -> None:
-    """Copy a qcow2 without compression. The caller must have checked that it names no other file."""
-    # A tenant can import clusters that do not unpack. That must not count against the node.
-    _run(["convert", "-p", "-f", "qcow2", "-O", "qcow2", str(source), str(target)], watch, failure=unfit_request)
 
 
 def fill(

@@ -4,13 +4,17 @@ Only the children read the key, from its file. So no command line and no message
 """
 
 import errno
+import fcntl
 import json
 import os
 import re
+import selectors
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import wait
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -26,6 +30,7 @@ CALL_SECONDS: Final = 60.0
 CALLS_AT_ONCE: Final = 8
 _OVERRIDES: Final = ("CEPH_ARGS", "CEPH_CONF", "CEPH_KEYRING")
 _DETAIL_CHARACTERS: Final = 300
+_PIPE_BYTES: Final = 2**20  # the most that Linux allows by default
 
 _KEY: Final = re.compile(r"A[A-Za-z0-9+/]{30,}={0,2}")
 _LOG_LINE: Final = re.compile(r"\d{4}-\d\d-\d\dT")
@@ -80,8 +85,12 @@ class Ceph:
         seconds: float = CALL_SECONDS,
         stdin: bytes = b"",
         watch: Watch | None = None,
+        feed: Iterable[bytes] | None = None,
     ) -> bytes:
-        """`program` is rbd, rados or ceph. Return its output. A call with a `watch` takes no `stdin`."""
+        """`program` is rbd, rados or ceph. Return its output. A call takes `stdin`, a `watch` or a `feed`.
+
+        A `feed` is an input of any length. `seconds` then limits each wait for the program.
+        """
         call = " ".join([program, *arguments])
         for file in (self.config_file, self.key_file):
             if not os.access(file, os.R_OK):
@@ -91,7 +100,9 @@ class Ceph:
         environment |= {"LC_ALL": "C", "TZ": "UTC"}
         command = [program, *options, *arguments]
         try:
-            if watch is None:
+            if feed is not None:
+                ended = _run_fed(command, environment, seconds, feed)
+            elif watch is None:
                 ended = subprocess.run(
                     command, input=stdin, capture_output=True, timeout=seconds, check=False, env=environment
                 )
@@ -191,6 +202,37 @@ def _run_watched(
         finally:
             process.kill()
     raise subprocess.TimeoutExpired(command, seconds)
+
+
+def _run_fed(
+    command: list[str], environment: dict[str, str], seconds: float, feed: Iterable[bytes]
+) -> subprocess.CompletedProcess[bytes]:
+    """The log goes to a file, because the program would stop at a full pipe that is not read."""
+    with (
+        tempfile.TemporaryFile() as log,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, bufsize=0, env=environment) as process,
+        selectors.DefaultSelector() as selector,
+    ):
+        assert process.stdin is not None
+        pipe = process.stdin.fileno()
+        try:
+            os.set_blocking(pipe, False)
+            with suppress(OSError):  # a smaller pipe is only slower
+                fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+            selector.register(pipe, selectors.EVENT_WRITE)
+            with suppress(BrokenPipeError):  # its status and its log say why
+                for piece in feed:
+                    rest = memoryview(piece)
+                    while rest:
+                        if not selector.select(seconds):
+                            raise subprocess.TimeoutExpired(command, seconds)
+                        rest = rest[os.write(pipe, rest) :]
+            process.stdin.close()
+            process.wait(seconds)
+        finally:
+            process.kill()
+        log.seek(max(0, os.fstat(log.fileno()).st_size - _PIPE_BYTES))
+        return subprocess.CompletedProcess(command, process.returncode, b"", log.read())
 
 
 def _error_number(program: str, status: int, stderr: str) -> int:

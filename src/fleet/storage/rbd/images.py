@@ -23,11 +23,13 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
+from fleet.disk_stream.chain import Block
 from fleet.model.driver_errors import HypervisorError, refused, unfit_request
 from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.formats import qemu_img
 from fleet.storage.listings import Listing
 from fleet.storage.rbd.commands import CALL_SECONDS, Ceph, side_by_side, summary_of
+from fleet.storage.rbd.diff_stream import OBJECT_BYTES, diff_stream
 from fleet.storage.rbd.mirroring import Client, MirrorRole, mirror_clients, role_of
 from fleet.storage.volume import Volume
 
@@ -36,6 +38,7 @@ FLATTEN_SECONDS: Final = 7 * 86_400.0  # the fork's own deadline ends a flatten 
 # The object map makes `du` and `rm` quick, and needs the lock. That lock excludes no second writer.
 _DISK_FEATURES: Final = ("--image-feature", "layering,exclusive-lock,object-map,fast-diff,deep-flatten")
 _NOTE_FEATURES: Final = ("--image-feature", "layering")
+WRITES_AT_ONCE: Final = 6  # each holds an object in memory
 BASE_SNAPSHOT: Final = "base"
 _MTIME: Final = re.compile(r"mtime (\d{4}-\d\d-\d\d.\d\d:\d\d:\d\d)\.(\d{6})")
 
@@ -223,6 +226,14 @@ class RbdImages:
             return refused(f"Ceph's pool {self.ceph_pool} is full or cannot be written: {detail}")
 
         qemu_img.fill(file, file_format, self.qemu_name(name), watch, failure)
+
+    def write_blocks(self, name: str, blocks: Iterable[Block]) -> None:
+        """Fill a blank image. Without a cache, each failed write is reported."""
+        options = ("--rbd_cache=false", "--rbd_concurrent_management_ops", str(WRITES_AT_ONCE))
+        whole_writes = ("--sparse-size", str(OBJECT_BYTES))  # by default, each page of zeros splits a write
+        source = "/dev/stdin"  # with `-`, it would wait for each write before it begins the next
+        arguments = ("import-diff", "--no-progress", *options, *whole_writes, source, self.location(name))
+        self.ceph.run("rbd", *arguments, feed=diff_stream(blocks))
 
     def seal(self, parent: str, snapshot: str = BASE_SNAPSHOT, seconds: float = CALL_SECONDS) -> None:
         """Take the snapshot that `clone` needs."""

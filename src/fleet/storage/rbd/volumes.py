@@ -2,7 +2,7 @@
 
 import errno
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -10,13 +10,12 @@ from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
+from fleet.disk_stream.chain import Block
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, unfit_request
-from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, unfit_request
+from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.units import GIB
-from fleet.storage.files import no_room, require_room
-from fleet.storage.formats.qcow2 import stored_bytes
-from fleet.storage.incoming import IncomingFile
+from fleet.storage.files import no_room
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import STAGING_PREFIX, Aside, Clone, GuestVolumes, Staging
 from fleet.storage.rbd import variables
@@ -239,24 +238,13 @@ class RbdVolumes(GuestVolumes):
             self._parts.remove([COPY + tag])
         self._parts.remove(part for part in present if part.startswith(ORIGIN) and Origin.parse(part).tag == tag)
 
-    def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
-        largest_bytes = max((file.size_bytes for file in files), default=0)
-        require_room(self.folder, largest_bytes, reserved_bytes, "the download of the snapshot")
-        unpacked_bytes = sum(file.unpacked_bytes or file.size_bytes for file in files)
-        self.require_room(unpacked_bytes, reserved_bytes, f"the snapshot in pool {self.pool}")
-
     def take_in(
-        self, disk: Disk, file: Path, reserved_bytes: int, progress: Progress, cancelled: Cancelled
+        self, disk: Disk, folder: Path, blocks: Iterable[Block], *, needed_bytes: int, reserved_bytes: int
     ) -> PendingVolume:
-        def watch(percent: int) -> None:
-            progress(ProgressReport("unpacking the snapshot", percent, (100 - percent,)))
-            raise_if_cancelled(cancelled)
-
-        self.require_room(stored_bytes(file), reserved_bytes, f"the unpacked snapshot in pool {self.pool}")
-        part = f"{INCOMING}{file.parent.name}.{uuid4().hex}"
+        self.require_room(needed_bytes, reserved_bytes, f"the snapshot in pool {self.pool}")
+        part = f"{INCOMING}{folder.name}.{uuid4().hex}"
         self._images.create(self._parts.name(part), disk.size_gb * GIB)
-        self._images.fill(self._parts.name(part), file, "qcow2", watch)
-        file.unlink()
+        self._images.write_blocks(self._parts.name(part), blocks)
         return PendingVolume(self._volume(part), self._volume(part_for(disk.name, own_disk=True)))
 
     def discard_taken_in(self, folder: Path | None = None) -> None:

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor.libvirt.disks import restore as disk_install
 from fleet.model.operation import WorkResult
 from fleet.model.units import MIB
 from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.storage.incoming_disk import IncomingDisk
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_rig import use_libvirt
 from tests.support.rigs.disk_snapshots import taken
@@ -31,7 +31,7 @@ def test_restore_without_room_for_the_unpacked_disk_downloads_nothing(rig, uris,
     assert taken(rig, created.uuid, "good").size_bytes < MIB
     restoring = restore_instance(rig.context, created.uuid, None, "good").operation_id
     monkeypatch.setattr(shutil, "disk_usage", lambda _folder: SimpleNamespace(free=10 * MIB))
-    monkeypatch.delattr(disk_install, "receive_file")
+    monkeypatch.delattr(IncomingDisk, "blocks")
 
     assert rig.carry_out(restoring) is WorkResult.FAILED
     assert "no room for the snapshot in pool default (18 MiB)" in rig.operation(restoring).error

@@ -1,4 +1,4 @@
-"""Unpacking a snapshot's disk, with a real qemu-img."""
+"""The file of a restored disk, as a real qemu-img sees it."""
 
 import json
 import shutil
@@ -8,45 +8,35 @@ from types import SimpleNamespace
 
 import pytest
 
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.progress import never, no_progress
-from fleet.model.units import MIB
-from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
-from fleet.storage.formats.qemu_img import compress_file
-from fleet.storage.incoming import IncomingFile
+from fleet.model.units import GIB, MIB
+from fleet.storage.directory import unpacking
+from fleet.storage.directory.unpacking import unpack_disk
 
 
-@pytest.fixture
-def received(qemu_img: None, tmp_path: Path) -> Path:
-    """It has 4 MiB of data on a disk of 64 MiB."""
-    with (tmp_path / "disk.raw").open("wb") as file:
-        file.write(b"data" * MIB)
-        file.truncate(64 * MIB)
-    compress_file(tmp_path / "disk.raw", "raw", tmp_path / "disk.qcow2", lambda _percent: None)
-    return tmp_path / "disk.qcow2"
+@pytest.mark.parametrize("indexes", [(), (0, 1, 5, 8191, 8192, 3 * 16384 - 1)])
+def test_file_is_sound_and_has_only_its_blocks(qemu_img: None, tmp_path: Path, indexes: tuple[int, ...]) -> None:
+    blocks = [(index, bytes([number + 1]) * BLOCK_BYTES) for number, index in enumerate(indexes)]
+    with (tmp_path / "expected").open("wb") as expected:
+        for index, block in blocks:
+            expected.seek(index * BLOCK_BYTES)
+            expected.write(block)
+        expected.truncate(3 * GIB)
+
+    unpack_disk(tmp_path / "disk", 3 * GIB, blocks, needed_bytes=0, reserved_bytes=0, pool="bulk")
+
+    checked = json.loads(subprocess.check_output(["qemu-img", "check", "--output=json", tmp_path / "disk"]))
+    assert (checked.get("allocated-clusters", 0), checked.get("compressed-clusters", 0)) == (len(blocks), 0)
+    compare = ["qemu-img", "compare", "-f", "qcow2", "-F", "raw", tmp_path / "disk", tmp_path / "expected"]
+    subprocess.run(compare, check=True)
 
 
-def test_disk_is_unpacked_only_if_its_data_has_room(received: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _folder: SimpleNamespace(free=10 * MIB))
-    with pytest.raises(HypervisorError, match="no room for the unpacked snapshot in pool bulk"):
-        unpack_disk(received, "bulk", 6 * MIB, no_progress, never)
-    assert received.with_suffix(".unpacked").stat().st_size == 0
+def test_writing_ends_when_others_have_taken_the_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    free = iter([10 * MIB, 6 * MIB])
+    monkeypatch.setattr(shutil, "disk_usage", lambda _folder: SimpleNamespace(free=next(free)))
+    monkeypatch.setattr(unpacking, "BLOCKS_PER_ROOM_CHECK", 16)
+    blocks = ((index, b"x" * BLOCK_BYTES) for index in range(64))
 
-    unpack_disk(received, "bulk", 4 * MIB, no_progress, never)
-
-    checked = json.loads(subprocess.check_output(["qemu-img", "check", "--output=json", received]))
-    assert (checked["allocated-clusters"], checked.get("compressed-clusters", 0)) == (64, 0)
-    assert received.stat().st_mode & 0o777 == 0o600
-    subprocess.run(["qemu-img", "compare", "-q", received, received.with_suffix(".raw")], check=True)
-
-
-def test_cluster_that_does_not_unpack_is_not_the_fault_of_the_node(received: Path) -> None:
-    received.write_bytes(received.read_bytes().replace(b"\x28\xb5\x2f\xfd", b"junk"))
-    with pytest.raises(HypervisorError) as caught:
-        unpack_disk(received, "bulk", 0, no_progress, never)
-    assert caught.value.by_request
-
-
-@pytest.mark.parametrize(("unpacked_bytes", "peak"), [(0, 20), (100, 210)])
-def test_only_one_download_lies_beside_the_unpacked_disks(unpacked_bytes: int, peak: int) -> None:
-    assert peak_bytes([IncomingFile(10, "", list, unpacked_bytes)] * 2) == peak
+    with pytest.raises(HypervisorError, match=r"no room for the snapshot in pool bulk \(3 MiB\)"):
+        unpack_disk(tmp_path / "disk", GIB, blocks, needed_bytes=4 * MIB, reserved_bytes=4 * MIB, pool="bulk")

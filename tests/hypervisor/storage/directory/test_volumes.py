@@ -4,15 +4,11 @@ import os
 from pathlib import Path
 
 from fleet.model.disks import ROOT, Disk
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB
 from fleet.storage.directory.volumes import DirectoryVolumes
-from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 
 
 def test_group_can_read_each_disk_under_the_umask_of_the_daemons(tmp_path: Path) -> None:
     volumes = DirectoryVolumes(tmp_path / "guest")
-    received = tmp_path / "received.qcow2"
     old_umask = os.umask(0o077)
     try:
         root = volumes.create(ROOT, 1)
@@ -20,8 +16,7 @@ def test_group_can_read_each_disk_under_the_umask_of_the_daemons(tmp_path: Path)
         grown = volumes.create("grown", 1)
         volumes.grow_blank(grown, 2)
         copy = volumes.begin_copy("tag", Disk("copy", 1), blank)
-        write_empty_qcow2(received, GIB)
-        restored = volumes.take_in(Disk("restored", 1), received, 0, no_progress, never)
+        restored = volumes.take_in(Disk("restored", 1), tmp_path, [], needed_bytes=0, reserved_bytes=0)
     finally:
         os.umask(old_umask)
 

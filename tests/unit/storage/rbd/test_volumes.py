@@ -8,7 +8,6 @@ import pytest
 
 from fleet.model.disks import ROOT, Disk
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB
 from fleet.storage import listings
 from fleet.storage.home import VARIABLES
@@ -74,7 +73,7 @@ class Rig:
         disks = (Disk(ROOT, 1, "vms"), Disk("data", 1, "vms"))
         parts = {}
         for disk in reversed(disks):
-            pending = self.here.take_in(disk, self.file("snapshot", b"new"), 0, no_progress, never)
+            pending = self.here.take_in(disk, self.here.folder, [(0, b"new")], needed_bytes=3, reserved_bytes=0)
             parts[pending.final.basename] = pending.temporary.location
         parts[VARIABLES] = str(self.file(VARIABLES, b"new"))
         swap = DiskSwap(name, {"vms": self.here})

@@ -7,7 +7,7 @@ worker has left, also on another node that shares the pools (`swaps.py`).
 
 | step | after a kill, the next call | the guest then has |
 |---|---|---|
-| receive, check, unpack and grow each new disk, in its pool | removes them, if it is a discard | the old disks |
+| stream each new disk into its pool, and check it | removes them, if it is a discard | the old disks |
 | stage the intent and the new disks in each pool | removes them | the old disks |
 | remove the saved memory | likewise | the old disks |
 | commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
@@ -17,7 +17,7 @@ worker has left, also on another node that shares the pools (`swaps.py`).
 | remove the intent | likewise | the new disks |
 """
 
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -36,7 +36,8 @@ from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise
 from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES
-from fleet.storage.incoming import check_disk, receive_file
+from fleet.storage.incoming import receive_file
+from fleet.storage.incoming_disk import IncomingDisk
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.swap import DiskSwap, Intent
 from fleet.storage.transit import TransitFolders
@@ -105,31 +106,35 @@ class DiskInstall:
         return intent is None or all(disk.name in self.source.disks for disk in intent.disks)
 
     def _receive(self, progress: Progress, cancelled: Cancelled) -> _Received:
-        files_by_pool = defaultdict(list)
+        def report(finished_disks: int, of_disk: ProgressReport) -> None:
+            percent = None if of_disk.percent is None else (finished_disks * 100 + of_disk.percent) // len(self._disks)
+            disks_left = len(self._disks) - finished_disks
+            progress(replace(of_disk, percent=percent, remainder=(disks_left, *of_disk.remainder)))
+
+        incoming = {
+            disk.name: IncomingDisk(self.source.disks[disk.name], disk, partial(report, number), cancelled)
+            for number, disk in enumerate(self._disks)
+        }
+        bytes_by_pool: Counter[str] = Counter()
         for disk in self._disks:
-            files_by_pool[disk.pool].append(self.source.disks[disk.name])
+            bytes_by_pool[disk.pool] += incoming[disk.name].needed_bytes
         with file_errors("the snapshot cannot be written"):
-            self._transit.begin(files_by_pool)
-            for pool, incoming in files_by_pool.items():
-                self.storage.volumes(self.spec.uuid, pool).require_room_to_take_in(incoming, self.reserved_bytes)
-            files = {disk.name: self._transit.new_file(".qcow2", disk.pool) for disk in self._disks}
+            self._transit.begin(bytes_by_pool)
+            for pool, needed_bytes in bytes_by_pool.items():
+                volumes = self.storage.volumes(self.spec.uuid, pool)
+                volumes.require_room(needed_bytes, self.reserved_bytes, f"the snapshot in pool {pool}")
         uefi = self._receive_variables(cancelled) if ROOT in self.source.disks else None
 
-        def report(finished_steps: int, of_step: ProgressReport) -> None:
-            """Each disk has two steps: its download and its unpacking."""
-            percent = (finished_steps * 100 + (of_step.percent or 0)) // (2 * len(self._disks))
-            steps_left = 2 * len(self._disks) - finished_steps
-            progress(replace(of_step, percent=percent, remainder=(steps_left, *of_step.remainder)))
-
         pending = {}
-        for number, disk in enumerate(self._disks):
-            file = files[disk.name]
-            receive_file(self.source.disks[disk.name], file, partial(report, 2 * number), cancelled)
-            check_disk(file, disk.size_gb)
-            volumes = self.storage.volumes(self.spec.uuid, disk.pool)
-            unpacking = partial(report, 2 * number + 1)
-            with file_errors("the snapshot cannot be unpacked"):
-                pending[disk.name] = volumes.take_in(disk, file, self.reserved_bytes, unpacking, cancelled)
+        for disk in self._disks:
+            with file_errors("the snapshot cannot be written"):
+                pending[disk.name] = self.storage.volumes(self.spec.uuid, disk.pool).take_in(
+                    disk,
+                    self._transit.folder(disk.pool),
+                    incoming[disk.name].blocks(),
+                    needed_bytes=incoming[disk.name].needed_bytes,
+                    reserved_bytes=self.reserved_bytes,
+                )
         self.source.before_swap()
         raise_if_cancelled(cancelled)
         return _Received(pending, uefi)

@@ -35,7 +35,7 @@ from fleet.model.request import (
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
-from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.disk_snapshots import catalogue, history, reading
 from fleet.services.operations.creation import addresses, joining
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
 from fleet.services.scheduling.admit import Planner
@@ -188,7 +188,7 @@ def with_ids(
         disk_ids=history.ids_after_create(ctx.database, uuid, request),
     )
     operation_id = "" if request.external else ctx.new_uuid()
-    placement = placement_request(namespace, request, image, **further)
+    placement = placement_request(namespace, request, image, **snapshot_needs(ctx, request), **further)
     applicant = Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid())
     return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed)
 
@@ -226,6 +226,12 @@ def placement_request(
 ) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
     return PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
+
+
+def snapshot_needs(ctx: Context, request: InstanceRequest) -> dict[str, Any]:
+    """Return the further fields of the placement request. `request` comes from `with_image`."""
+    features = reading.needed_features(ctx.database, request.snapshot)
+    return {"features": features} if features else {}
 
 
 def image_of(ctx: Context, name: str) -> Image | None:

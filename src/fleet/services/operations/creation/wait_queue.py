@@ -36,7 +36,7 @@ from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.creation import joining
-from fleet.services.operations.creation.new_instance import Created, Creation, placement_request
+from fleet.services.operations.creation.new_instance import Created, Creation, placement_request, snapshot_needs
 from fleet.services.scheduling import over_claim
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.decided import Applicant, Candidate
@@ -118,7 +118,8 @@ def _read_pending(ctx: Context, uuid: str, *, holds_room: bool = False) -> _Pend
     lowered = lowered_limits(request, ctx.namespace_limits.ceilings(instance.namespace))
     request = request.model_copy(update=lowered)
     operation_id = "" if request.external else ctx.new_uuid()
-    placement = placement_request(instance.namespace, request, image, instance=uuid if holds_room else None)
+    needs = snapshot_needs(ctx, request)
+    placement = placement_request(instance.namespace, request, image, instance=uuid if holds_room else None, **needs)
     creation = Creation(
         instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request),
         applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),

@@ -9,14 +9,16 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import refused
+from fleet.model.errors import Conflict
 from fleet.model.hardware import NO_HARDWARE
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import fields_with
 from fleet.model.request_traits import Domain
 from fleet.model.stored_request import without_fields
+from fleet.services.disk_snapshots import reading
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations.creation.addresses import (
     domain_interfaces,
@@ -44,7 +46,8 @@ class Definition:
     spec: DomainSpec | None
     problem: str = ""
     snapshot: DiskSnapshot | None = None  # the node must install it as the disk
-    unpacked_bytes: Mapping[str, int] = field(default_factory=dict)  # of the snapshot's disks, where known
+    disk_files: Mapping[str, DiskFiles] = field(default_factory=dict)  # by the name of the disk to install
+    unpacked_bytes: Mapping[str, int] = field(default_factory=dict)  # compat(0.4.0): later workers count for themselves
 
     def require(self) -> DomainSpec:
         if self.spec is None:
@@ -126,7 +129,12 @@ def definition_from(
     # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.
     if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
         return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
-    return replace(definition, snapshot=snapshot, unpacked_bytes=unpacked_sizes(operation.ctx.settings, snapshot))
+    try:
+        files = {disk.name: reading.files_of(operation.db, snapshot, disk.name) for disk in snapshot.chosen(only_disks)}
+    except Conflict as error:
+        return Definition(None, error.detail)
+    unpacked_bytes = {} if snapshot.has_increments else unpacked_sizes(operation.ctx.settings, snapshot)
+    return replace(definition, snapshot=snapshot, disk_files=files, unpacked_bytes=unpacked_bytes)
 
 
 def record_of(instance: InstanceView) -> DomainRecord:

@@ -43,7 +43,7 @@ from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.disk_snapshots import catalogue, history, reading
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.creation.new_instance import placement_request, with_image
 from fleet.services.operations.engine import awaited_copies, undo
@@ -99,6 +99,8 @@ def restore_instance(
             require_fit(ctx, snapshot, instance, disks)
         if choice.subset:
             require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
+        if reading.has_increment(snapshot, disks):
+            require_feature(db, instance.node, Feature.INCREMENTS)
         warnings = choice.warnings()
         for earlier in queue:
             is_same = (

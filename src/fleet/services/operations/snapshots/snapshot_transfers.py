@@ -7,14 +7,15 @@ from typing import BinaryIO, Final
 
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import VARIABLES
+from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation_params import RestoreParams
 from fleet.model.units import MIB
 from fleet.services.base.calls import NodeScope
+from fleet.services.disk_snapshots import reading, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Upload, store_errors
-from fleet.services.operations.engine.held_operation import HeldOperation, Lease
+from fleet.services.operations.engine.held_operation import HeldOperation, Lease, Text, operation_call
 from fleet.services.operations.moves import evacuate
 from fleet.services.operations.snapshots.snapshot import being_taken
 
@@ -82,12 +83,7 @@ class Download:
 
 def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
     watch = LeaseWatch(scope, lease)
-    uuid = _installed_by(watch.operation)
-    if uuid is None:
-        raise Forbidden("this operation reads no snapshot")
-    snapshot = disk_snapshots.get(scope.db, uuid)
-    if snapshot is None:
-        raise Conflict("the snapshot was deleted")
+    snapshot = _being_installed(watch.operation)
     if part not in snapshot.contents:
         problem = f"snapshot {snapshot.name} has the parts {', '.join(snapshot.contents)}, but not {part}"
         raise Conflict(f"{problem}; upgrade the node's worker and all control hosts")
@@ -95,8 +91,34 @@ def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
     # compat(0.3.0): its workers install every disk, but none before they have all.
     if part not in {VARIABLES, *(snapshot.part_of(disk.name) for disk in chosen)}:
         raise Conflict(f"this operation does not restore the part {part}; upgrade the node's worker")
+    if part != VARIABLES:
+        reading.require_whole_files(snapshot, watch.operation.leased.only_disks, "upgrade the node's worker")
     file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, part)
     return Download(file, snapshot.contents[part].size_bytes, watch)
+
+
+def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, sha256: str, span: range) -> bytes:
+    snapshot = _being_installed(LeaseWatch(scope, lease).operation, disk_name)
+    store = DiskSnapshotStore(scope.ctx.settings)
+    return reading.read_range(scope.db, store, snapshot, disk_name=disk_name, sha256=sha256, span=span)
+
+
+@operation_call("snapshot.report_damage", *OperationKind)
+def report_damage(operation: HeldOperation, disk_name: Text) -> None:
+    """The node's word spoils no snapshot: it only has the files verified next."""
+    verification.suspect(operation.db, _being_installed(operation, disk_name), disk_name)
+
+
+def _being_installed(operation: HeldOperation, disk_name: str | None = None) -> DiskSnapshot:
+    uuid = _installed_by(operation)
+    if uuid is None:
+        raise Forbidden("this operation reads no snapshot")
+    snapshot = disk_snapshots.get(operation.db, uuid)
+    if snapshot is None:
+        raise Conflict("the snapshot was deleted")
+    if disk_name is not None and disk_name not in (disk.name for disk in snapshot.chosen(operation.leased.only_disks)):
+        raise Forbidden(f"this operation does not restore a disk {disk_name}")
+    return snapshot
 
 
 def _installed_by(operation: HeldOperation) -> str | None:

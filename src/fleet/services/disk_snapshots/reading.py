@@ -1,0 +1,59 @@
+"""Reading a disk out of the store: the files that it needs, and ranges of them. Nodes and clients join the files."""
+
+import os
+from collections.abc import Collection
+from contextlib import closing
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot, sums_part
+from fleet.model.errors import Conflict
+from fleet.model.features import Feature
+from fleet.services.disk_snapshots import chains, verification
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
+
+
+def files_of(db: Database, snapshot: DiskSnapshot, disk_name: str) -> DiskFiles:
+    link = snapshot.links.get(disk_name)
+    files = tuple(member.disk_contents[disk_name] for member in chains.chain_of(db, snapshot, disk_name))
+    return DiskFiles(files, None if link is None else link.sums)
+
+
+def read_range(
+    db: Database, store: DiskSnapshotStore, snapshot: DiskSnapshot, *, disk_name: str, sha256: str, span: range
+) -> bytes:
+    """The SHA-256 names one of the disk's files. The span is cut at the file's end."""
+    owner, part = _find_file(db, snapshot, disk_name, sha256)
+    try:
+        with store_errors(), closing(store.open(owner, part)) as file:
+            return os.pread(file.fileno(), len(span), span.start)
+    except Conflict:
+        verification.suspect(db, snapshot, disk_name)
+        raise
+
+
+def _find_file(db: Database, snapshot: DiskSnapshot, disk_name: str, sha256: str) -> tuple[DiskSnapshot, str]:
+    if disk_name in snapshot.links and snapshot.links[disk_name].sums.sha256 == sha256:
+        return snapshot, sums_part(snapshot.part_of(disk_name))
+    for member in chains.chain_of(db, snapshot, disk_name):
+        if member.disk_contents[disk_name].sha256 == sha256:
+            return member, member.part_of(disk_name)
+    raise Conflict(f"disk {disk_name} of snapshot {snapshot.name} has no file with the SHA-256 {sha256}")
+
+
+def has_increment(snapshot: DiskSnapshot, disk_names: Collection[str] | None) -> bool:
+    """None chooses all disks."""
+    return any(snapshot.is_increment(disk.name) for disk in snapshot.chosen(disk_names))
+
+
+def needed_features(db: Database, uuid: str | None, disk_names: Collection[str] | None = None) -> list[str]:
+    """Return what a worker needs to install these disks, beyond `Feature.SNAPSHOTS`."""
+    snapshot = disk_snapshots.get(db, uuid) if uuid else None
+    return [Feature.INCREMENTS.value] if snapshot is not None and has_increment(snapshot, disk_names) else []
+
+
+def require_whole_files(snapshot: DiskSnapshot, disk_names: Collection[str] | None, remedy: str) -> None:
+    """compat(0.4.0): its workers and clients would take an increment for the whole disk."""
+    if has_increment(snapshot, disk_names):
+        problem = f"snapshot {snapshot.name} holds only the changes since an earlier one"
+        raise Conflict(f"{problem}, and this download cannot join them; {remedy}", state="increment")
