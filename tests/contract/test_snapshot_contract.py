@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +23,7 @@ from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.image_file import read_facts
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
-from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, incoming, stored, take_snapshot
+from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, copied, incoming, qcow2_of, stored, take_snapshot
 from tests.support.storage.stored_disks import chain_of, stored_file, sums_of
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
@@ -54,22 +55,21 @@ def empty_disk(folder: Path, disk_gb: int = 1, base: Path | None = None) -> byte
     return (folder / "made.qcow2").read_bytes()
 
 
-def test_copy_is_a_whole_qcow2_until_it_is_discarded_or_its_domain_deleted(driver: Hypervisor) -> None:
+def test_copy_serves_the_whole_disk_and_leaves_the_guest_running(driver: Hypervisor) -> None:
     driver.create(SPEC)
 
-    for remove in (driver.discard_copy, driver.delete):
-        copy = driver.copy_out(UUID, no_progress, never)
-        with copy.disks[ROOT].path.open("rb") as file:
-            facts = read_facts(file, "the copy", copy.disks[ROOT].path.stat().st_size)
+    for _ in ("once", "repeated"):
+        with driver.copy_out(UUID, never) as copy:
+            content = qcow2_of(copy.disks[ROOT])
+        facts = read_facts(io.BytesIO(content), "the copy", len(content))
         assert (facts.format, facts.disk_bytes) == (ImageFormat.QCOW2, 2 * GIB)
-        assert (copy.disks[ROOT].size_gb, copy.variables, copy.frozen) == (2, None, False)
+        assert (copy.variables, copy.frozen) == (None, False)
         assert state(driver) == (DomainState.RUNNING, False)
-        remove(UUID)
-        remove(UUID)
-        assert not copy.disks[ROOT].path.exists()
+        driver.discard_copy(UUID)
 
+    driver.delete(UUID)
     with pytest.raises(HypervisorError) as caught:
-        driver.copy_out(UUID, no_progress, never)
+        copied(driver, UUID)
     assert caught.value.fault is Fault.NO_SUCH_DOMAIN
 
 

@@ -181,6 +181,7 @@ STEPS: Final = (
     Step(Restart, "worker_after_hypervisor_start"),
     Step(Snapshot, "api_after_snapshot_commit_before_wake", also="redis"),
     Step(Snapshot, "worker_before_hypervisor_snapshot", also="libvirtd qemu"),
+    Step(Snapshot, "worker_during_snapshot_copy", also="api mariadb libvirtd qemu"),
     Step(Snapshot, "worker_after_hypervisor_snapshot", also="api node"),
     Step(Snapshot, "worker_after_snapshot_upload", also="api mariadb"),
     Step(Snapshot, "worker_before_settle_snapshot_commit", also="mariadb"),

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+
 from fleet.disk_stream.chain import StoredDisk
+from fleet.disk_stream.copy import ReadableDisk, copy_blocks
+from fleet.disk_stream.qcow2_writer import Qcow2Writer
+from fleet.disk_stream.sums import SumsWriter
 from fleet.hypervisor.contract import DiskSource, Hypervisor
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.progress import never, no_progress
+from fleet.model.progress import never
 from fleet.storage.incoming import IncomingFile
 from tests.hypervisor.image_files import digest
 from tests.support.storage.stored_disks import stored_file
@@ -34,12 +39,28 @@ def stored(content: bytes) -> StoredDisk:
     return StoredDisk([stored_file(content)])
 
 
+def qcow2_of(disk: ReadableDisk) -> bytes:
+    content = bytearray()
+    file = Qcow2Writer(disk.size_bytes, content.extend)
+    for _step in copy_blocks(disk, file, SumsWriter(lambda _sums: None)):
+        pass
+    header = file.finish()
+    return header + content[len(header) :]
+
+
+def copied(
+    driver: Hypervisor, uuid: str, names: Sequence[str] = (ROOT,), *, first: Callable[[], object] = lambda: None
+) -> dict[str, bytes]:
+    """Return a qcow2 of each disk. `first` runs after the moment of the copy, and before any read."""
+    with driver.copy_out(uuid, never, names=names) as copy:
+        first()
+        return {name: qcow2_of(disk) for name, disk in copy.disks.items()}
+
+
 def take_snapshot(driver: Hypervisor, uuid: str, names: tuple[str, ...] = (ROOT,)) -> DiskSource:
-    copy = driver.copy_out(uuid, no_progress, never, names=names)
-    variables = None if copy.variables is None else incoming(copy.variables.read_bytes())
-    source = DiskSource({name: stored(disk.path.read_bytes()) for name, disk in copy.disks.items()}, variables)
-    driver.discard_copy(uuid)
-    return source
+    with driver.copy_out(uuid, never, names=names) as copy:
+        variables = None if copy.variables is None else incoming(copy.variables)
+        return DiskSource({name: stored(qcow2_of(disk)) for name, disk in copy.disks.items()}, variables)
 
 
 def content_of(disk: StoredDisk) -> bytes:

@@ -14,7 +14,7 @@ from fleet.model.progress import never, no_progress
 from fleet.storage.directory.disk_files import OWN_DISK
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
-from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, take_snapshot, write_as_guest
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, copied, put_disk_image, take_snapshot, write_as_guest
 
 ID = 65534  # nobody and nogroup; libvirt needs a user that exists
 
@@ -47,8 +47,9 @@ def main(uri: str, folder: Path) -> None:
     assert not os.access(driver.folder / UUID / OWN_DISK, os.R_OK)
     driver.save(UUID, no_progress, never)
 
-    copy = driver.copy_out(UUID, no_progress, never)
-    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disks[ROOT].path, expected], check=True)
+    copy = expected.with_name("copy.qcow2")
+    copy.write_bytes(copied(driver, UUID)[ROOT])
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy, expected], check=True)
     driver.start(UUID)
     driver.delete(UUID)
     assert list(driver.folder.iterdir()) == []

@@ -94,8 +94,23 @@ class Store:
         self._node = node
         self.control = control
 
-    def upload(self, leased, part, size_bytes, pieces):
-        self._reach("store.upload").upload(leased, part, size_bytes, pieces)
+    def write_piece(self, upload, offset, piece):
+        self._repeatable("store.piece", lambda store: store.write_piece(upload, offset, piece))
+
+    def read_back(self, upload, sent, report):
+        return self._repeatable("store.read_back", lambda store: store.read_back(upload, sent, lambda _bytes: None))
+
+    def _repeatable(self, call: str, transfer):
+        node = self._node
+        world = node.world
+        world.before(call)
+        trouble = world.take_trouble(CALL_TROUBLES)
+        if trouble == "lost-request" or not node.is_registered:
+            raise ApiUnavailable("the transfer failed")
+        result = transfer(StoreOnThisHost(NodeScope(world.db, world.ctx, node.name, node.node_id)))
+        if trouble == "lost-reply":
+            raise ApiUnavailable("the transfer failed")
+        return result
 
     def download(self, leased, part):
         yield from self._reach("store.download").download(leased, part)

@@ -17,12 +17,13 @@ import json
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import zstandard
+
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.units import GIB
-from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.qcow2 import QCOW2_HEADER, Qcow2Header
 
 History = tuple[str, ...]
-CONTENT_OFFSET = 4096  # in a snapshot's file; qcow2 leaves the rest of its first cluster unused
 
 
 @dataclass(frozen=True)
@@ -53,16 +54,14 @@ def was_grown_by_hand(history: History) -> bool:
     return any(entry.startswith("grown ") for entry in history)
 
 
-def write_file(path: Path, disk: Disk) -> None:
-    write_empty_qcow2(path, disk.size_gb * GIB)
-    with path.open("r+b") as file:
-        file.seek(CONTENT_OFFSET)
-        file.write(json.dumps(disk.history).encode() + b"\n")
+def first_block(disk: Disk) -> bytes:
+    return json.dumps(disk.history).encode() + b"\n"
 
 
 def read_file(path: Path) -> Disk:
+    """Each snapshot changes the disk's first block, so that is the first cluster of an increment too."""
     with path.open("rb") as file:
         header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-        file.seek(CONTENT_OFFSET)
-        history = json.loads(file.readline())
-    return Disk(header.disk_bytes // GIB, tuple(history))
+        file.seek(BLOCK_BYTES)
+        block = zstandard.ZstdDecompressor().decompressobj().decompress(file.read(2 * BLOCK_BYTES))
+    return Disk(header.disk_bytes // GIB, tuple(json.loads(block.partition(b"\n")[0])))

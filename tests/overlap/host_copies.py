@@ -1,14 +1,17 @@
 """The calls of a simulated host that copy disks: for forks, snapshots and restores."""
 
+from contextlib import contextmanager
 from dataclasses import replace
 
 from fleet.disk_stream.chain import StoredDisk
-from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut
+from fleet.hypervisor.contract import DiskCopyOut
+from fleet.hypervisor.simulated.disks import SimulatedDisk
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import never, no_progress
+from fleet.model.units import GIB
 from fleet.storage.incoming_disk import IncomingDisk
-from tests.overlap.disks import read_file, write_file
+from tests.overlap.disks import first_block, read_file
 from tests.overlap.host_disks import HostDisks
 from tests.support.storage.stored_disks import stored_file
 
@@ -35,7 +38,7 @@ class HostCopies(HostDisks):
             self.put_file(spec.uuid, disk, self.file(source, disk))
         self.pools[spec.pool].folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
-    def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
+    def copy_out(self, uuid, cancelled, *, names=(ROOT,)):
         self.require_online(*(disk.pool for disk in self._existing(uuid).spec.disks if disk.name in names))
         self._require_lock(uuid)
         self.copies.add(uuid)
@@ -49,13 +52,22 @@ class HostCopies(HostDisks):
             self.write(uuid, "snapshot")
             for disk in disks:
                 file = self.file(uuid, disk)
-                copies[disk.name] = CopiedDisk(self.scratch / f"{next(self.numbers)}.qcow2", file.size_gb)
-                write_file(copies[disk.name].path, file)
-            check_size(sum(copy.path.stat().st_size for copy in copies.values()))
+                copies[disk.name] = SimulatedDisk(self.scratch / f"{next(self.numbers)}.raw", file.size_gb * GIB)
+                copies[disk.name].write(0, first_block(file))
         except HypervisorError:
             self.discard_copy(uuid)
             raise
-        return DiskCopyOut(disks=copies, variables=None, frozen=False)
+        return self._serving(uuid, DiskCopyOut(disks=copies, variables=None, frozen=False))
+
+    @contextmanager
+    def _serving(self, uuid, copy):
+        """A killed worker leaves the job behind."""
+        try:
+            yield copy
+        except Exception:
+            self.discard_copy(uuid)
+            raise
+        self.discard_copy(uuid)
 
     def discard_copy(self, uuid):
         self.copies.discard(uuid)

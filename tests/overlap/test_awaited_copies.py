@@ -48,7 +48,7 @@ def test_delete_fails_with_the_cause_and_can_be_repeated(world, copy, failure, c
         ("snapshot a", ""),
         ("fork a b", ""),
         ("snapshot a", "cancel a.snapshot"),
-        ("snapshot a; run n1 a.snapshot snapshot.reserve", "cancel a.snapshot"),
+        ("snapshot a; run n1 a.snapshot store.piece", "cancel a.snapshot"),
         ("fork a b", "delete b"),
         ("snapshot a scheduled", ""),
         ("snapshot a scheduled; snapshot a", ""),

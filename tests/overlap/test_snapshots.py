@@ -57,7 +57,7 @@ def test_a_node_dies_during_a_snapshot_and_its_guest_returns_from_the_earlier_on
         power a start
         run n1 a.start
         snapshot a
-        run n1 a.snapshot snapshot.done
+        run n1 a.snapshot snapshot.streamed
         power_off n1
         evacuate n1 restore
         lead

@@ -95,7 +95,7 @@ class WrittenData:
         uuids = set(os.listdir(self._store)) - {"incoming", "hosts"}  # noqa: PTH208 - this runs after every call
         for uuid in uuids - self.snapshots.keys():
             self.snapshots[uuid] = [
-                File(STORE, "", uuid, path.stem.partition("-")[2] or ROOT, *astuple(read_file(path)))
+                File(STORE, "", uuid, path.name.partition(".")[0].partition("-")[2] or ROOT, *astuple(read_file(path)))
                 for path in sorted((self._store / uuid).glob("*.qcow2"))
             ]
         return {file for uuid in uuids for file in self.snapshots[uuid]}

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from pydantic import ValidationError
@@ -142,6 +142,18 @@ class NodeApiClient:
             return answer.data
         _log.warning("api.transfer_failed", reason="; ".join(failures))
         raise ApiUnavailable(f"the transfer between the node and the API failed ({'; '.join(failures)})")
+
+    def transfer_lines(self, path: str) -> Iterator[dict[str, Any]]:
+        """Start long work that answers with a line of JSON for each step. A line with a `code` is its error."""
+        with self.transfer("POST", path) as answer:
+            unfinished = b""
+            for chunk in answer:
+                *lines, unfinished = (unfinished + chunk).split(b"\n")
+                for line in lines:
+                    step = json.loads(line)
+                    if "code" in step:
+                        raise _error(HTTPStatus.OK, line)
+                    yield step
 
     def close(self) -> None:
         for host in self._hosts:

@@ -1,17 +1,21 @@
 """How a worker reaches the files of disk snapshots. Errors are those of a driver, so handlers treat both alike."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Protocol
+from urllib.parse import urlencode
 
 from fleet.agent.api_client import NodeApiClient, is_http_url
 from fleet.config import Settings
 from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
-from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
+from fleet.model.errors import ApiUnavailable, Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope
+from fleet.services.disk_snapshots.pieces import Sent
 from fleet.services.operations.engine.held_operation import Lease
+from fleet.services.operations.snapshots import snapshot_pieces
+from fleet.services.operations.snapshots.snapshot_pieces import PartUpload
 from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download, read_range
 
 
@@ -20,7 +24,14 @@ class StoreAccess(Protocol):
     def control(self) -> ControlPlane:
         """Runs node calls in a process that has the store."""
 
-    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None: ...
+    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
+        """compat(0.4.0): its API takes only whole files."""
+
+    def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
+        """Raises the errors of a node call, so that the caller can repeat it after an outage."""
+
+    def read_back(self, upload: PartUpload, sent: Sent, report: Callable[[int], None]) -> str:
+        """Return the stored file's SHA-256. `report` gets the bytes read so far. Errors are as for `write_piece`."""
 
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]: ...
 
@@ -47,6 +58,18 @@ class StoreOverApi:
         with transfer_errors(), self.control.transfer("PUT", _path(leased, part), pieces, size_bytes):
             pass
 
+    def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
+        with self.control.transfer("PUT", _upload_path(upload, "pieces", offset=offset), [piece], len(piece)):
+            pass
+
+    def read_back(self, upload: PartUpload, sent: Sent, report: Callable[[int], None]) -> str:
+        path = _upload_path(upload, "read-back", size=sent.size_bytes, blake3=sent.blake3)
+        for line in self.control.transfer_lines(path):
+            report(line["read_bytes"])
+            if line["sha256"]:
+                return str(line["sha256"])
+        raise ApiUnavailable("the API has ended a read-back early")
+
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
         with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
             yield from pieces
@@ -54,6 +77,11 @@ class StoreOverApi:
     def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
         path = _path(leased, f"disks/{disk_name}/files/{sha256}")
         return self.control.fetch(f"{path}&offset={span.start}&count={len(span)}")
+
+
+def _upload_path(upload: PartUpload, action: str, **parameters: str | int) -> str:
+    query = urlencode({"lease": upload.lease.number, "second": upload.is_second, **parameters})
+    return f"operations/{upload.lease.uuid}/snapshot/{upload.part}/{action}?{query}"
 
 
 def _path(leased: LeasedOperation, part: str) -> str:
@@ -71,6 +99,14 @@ class StoreOnThisHost:
             for piece in pieces:
                 upload.write(piece)
             upload.finish()
+
+    def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
+        snapshot_pieces.write_piece(self.control, upload, offset, piece)
+
+    def read_back(self, upload: PartUpload, sent: Sent, report: Callable[[int], None]) -> str:
+        for step in snapshot_pieces.read_back(self.control, upload, sent):
+            report(step.read_bytes)
+        return step.sha256
 
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
         with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:

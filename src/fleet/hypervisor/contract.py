@@ -11,12 +11,13 @@ A method that removes or replaces a disk on shared storage raises DISK_LOCKED wh
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from pathlib import Path
 from threading import Event
 from typing import Final, Protocol
 
 from fleet.disk_stream.chain import StoredDisk
+from fleet.disk_stream.copy import ReadableDisk
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
@@ -35,13 +36,7 @@ from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import StoredRequest
 from fleet.storage.incoming import IncomingFile
 
-SizeCheck = Callable[[int], None]  # gets the bytes that a growing file has; an error that it raises ends the work
-
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
-
-
-def any_size(_size_bytes: int) -> None:
-    pass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,18 +141,12 @@ class MigrationSpec:
     allowed_pause: Callable[[], int | None] = lambda: None  # in seconds, once it has been told to finish
 
 
-@dataclass(frozen=True, slots=True)
-class CopiedDisk:
-    path: Path  # a compressed qcow2 that names no other file
-    size_gb: int
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskCopyOut:
-    """The files of a snapshot on its node. The worker can read them until `discard_copy`."""
+    """The disks of a guest as they were at one moment."""
 
-    disks: Mapping[str, CopiedDisk]  # by name
-    variables: Path | None  # of UEFI; None: the guest has none
+    disks: Mapping[str, ReadableDisk]  # by name
+    variables: bytes | None  # of UEFI; None: the guest has none
     frozen: bool  # the guest's agent had frozen the file systems at the moment of the copy
 
 
@@ -267,19 +256,13 @@ class Hypervisor(Protocol):
         """Give a future domain the source's disks as of one moment. `create` uses them; `delete` removes them."""
 
     def copy_out(
-        self,
-        uuid: str,
-        progress: Progress,
-        cancelled: Cancelled,
-        check_size: SizeCheck = any_size,
-        *,
-        names: Sequence[str] = (ROOT,),
-    ) -> DiskCopyOut:
-        """Copy these disks as they are at one moment. Each call begins anew, and a failed one leaves nothing behind.
+        self, uuid: str, cancelled: Cancelled, *, names: Sequence[str] = (ROOT,)
+    ) -> AbstractContextManager[DiskCopyOut]:
+        """Serve these disks as they are at one moment, until the block ends. Nothing is left behind.
 
-        The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for a short
-        time. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
-        `check_size` is called with the sum of the copies as they grow, and at the end.
+        What was read counts only if the end of the block raises no error. The guest stays as it is: running, paused,
+        stopped or saved. A guest agent freezes its file systems for a short time. REFUSED if the domain is adopted or
+        has no disk, or if saving the blocks that the guest overwrites would use the node's reserved disk space.
         """
 
     def discard_copy(self, uuid: str) -> None:

@@ -82,6 +82,9 @@ class ClusterConfig(ReservationKeys):
     snapshot_share_percent: int = key(
         "80", whole(0, 100), "use of the snapshot store from which a namespace is held to its equal share; 100: never"
     )
+    snapshot_rate_mb: int = key(
+        "100", whole(0, 100_000), "MiB of data per second that a scheduled snapshot reads from its disks; 0: no limit"
+    )
     incremental_snapshots: bool = key(
         "false", FLAG, "a snapshot stores only the blocks that have changed since the disk's last one"
     )

@@ -165,6 +165,14 @@ class DiskSnapshot:
         root = data_contents.pop(ROOT)
         return replace(self, size_bytes=root.size_bytes, sha256=root.sha256, data_contents=data_contents)
 
+    def with_part(self, part: str, content: Content) -> Self:
+        if part == VARIABLES:
+            return replace(self, variables_size_bytes=content.size_bytes, variables_sha256=content.sha256)
+        if (disk_name := self.disk_in(part)) is not None:
+            return self.with_contents({**self.disk_contents, disk_name: content})
+        [disk_name] = (name for name in self.links if sums_part(self.part_of(name)) == part)
+        return replace(self, links={**self.links, disk_name: replace(self.links[disk_name], sums=content)})
+
     def with_sizes(self, gb_by_disk: Mapping[str, int]) -> Self:
         data_disks = tuple(replace(disk, size_gb=gb_by_disk.get(disk.name, disk.size_gb)) for disk in self.data_disks)
         return replace(self, disk_gb=gb_by_disk[ROOT], data_disks=data_disks)

@@ -14,7 +14,7 @@ from fleet.model.units import MIB
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny
-from tests.hypervisor.snapshot_files import stored
+from tests.hypervisor.snapshot_files import copied, stored
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
@@ -87,8 +87,7 @@ def test_limit_outlasts_changes_of_disks_and_a_start_without_fleet(driver, libvi
     assert driver.add_disk(UUID, Disk("second", 1))
     driver.move_disk(DiskMoveSpec(uuid=UUID, disk=Disk(ROOT, 1, "bulk")))
     assert driver.settle_disk_move(UUID, ROOT) == "bulk"
-    driver.copy_out(UUID, no_progress, never)
-    driver.discard_copy(UUID)
+    copied(driver, UUID)
     assert iops_in_qemu(libvirt_host) == [(20, "fleet")] * 3
 
     for iops, group in ((50, "fleet"), (0, None), (70, "fleet")):

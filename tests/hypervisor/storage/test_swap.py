@@ -22,6 +22,7 @@ from fleet.storage.formats.qcow2 import Qcow2Header, Qcow2Tables
 from fleet.storage.swap import DiskSwap
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, marked_pool, open_driver, remove_domains
 from tests.hypervisor.single_guest import EMPTY, UUID
+from tests.hypervisor.snapshot_files import copied
 from tests.support.storage.stored_disks import chain_of, stored_file, sums_of
 
 KEPT = Disk("kept", 1, "bulk", snapshot=False)
@@ -199,7 +200,7 @@ def test_node_that_gets_the_guest_back_follows_what_another_has_settled(site: Re
 
 
 USES = {
-    "snapshot": lambda driver: driver.copy_out(UUID, no_progress, never),
+    "snapshot": lambda driver: copied(driver, UUID),
     "fork": lambda driver: driver.copy_disk(UUID, replace(GUEST, uuid=UUID[:-1] + "2"), no_progress, never),
     "migrate": lambda driver: driver.migrate(MigrationSpec(UUID, driver.abilities().landing, running=False)),
     "resize": lambda driver: driver.resize(UUID, Size(1, 16, 2)),

@@ -1,5 +1,6 @@
 """Taking, restoring and losing snapshots."""
 
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
@@ -79,7 +80,7 @@ def fail_copy(world, name, job):
 
 @step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
 def damage(world, source, how):
-    """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
+    """The store loses a snapshot's file or a part of it. An altered file keeps its size and its tables."""
     found = snapshot_named(world, source)
     path = (
         DiskSnapshotStore(world.ctx.settings).folder / found.uuid / found.file_name(found.part_of(found.disks[-1].name))
@@ -87,7 +88,7 @@ def damage(world, source, how):
     require(path.exists())
     content = path.read_bytes()
     if how == "altered":
-        path.write_bytes(content.replace(b"snapshot", b"garbage!"))
+        path.write_bytes(content[:BLOCK_BYTES] + b"garbage!" + content[BLOCK_BYTES + 8 :])
     elif how == "cut":
         path.write_bytes(content[:-1])
     else:

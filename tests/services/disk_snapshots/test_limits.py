@@ -1,6 +1,7 @@
 """The equal share of the store, and snapshots that turn out too large."""
 
 import shutil
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,12 +11,11 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.errors import Conflict, DatabaseUnavailable
+from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.creation.create import create_instance
-from fleet.services.operations.snapshots import snapshot
 from fleet.services.operations.snapshots.snapshot import take_snapshot
 from tests.support.api.views import scraped
 from tests.support.ledger.fleet_setup import execute, rows
@@ -55,11 +55,12 @@ def copies(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     ends = []
     copy_out = SimulatedHypervisor.copy_out
 
+    @contextmanager
     def noted(*arguments, **options):
         ends.append("stopped")
-        copy = copy_out(*arguments, **options)
+        with copy_out(*arguments, **options) as copy:
+            yield copy
         ends[-1] = "complete"
-        return copy
 
     monkeypatch.setattr(SimulatedHypervisor, "copy_out", noted)
     return ends
@@ -146,23 +147,6 @@ def test_schedule_repeats_a_copy_that_did_not_fit_only_when_it_might(
     store.holds = 10
     attempt()
     assert (copies[2:], len(listed(site))) == (["complete"], 1)
-
-
-def test_copy_outlives_an_outage_while_it_asks_for_room(
-    site: Outage, copies: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (uuid,) = site.fill(1)
-    requested = take_snapshot(site.context, uuid, None, None)
-    proven_store = snapshot.proven_store
-
-    def lose_database_during_copy(ctx):
-        if copies == ["stopped"]:  # it has begun, and is not complete yet
-            raise DatabaseUnavailable("gone")
-        return proven_store(ctx)
-
-    monkeypatch.setattr(snapshot, "proven_store", lose_database_during_copy)
-
-    assert (site.carry_out(requested.operation_id), copies) == ("done", ["complete"])
 
 
 def test_user_may_try_a_disk_that_has_shrunk_and_so_frees_its_schedule(site: Outage, store: Store) -> None:

@@ -13,6 +13,7 @@ RAW_BODIES = {
     ("PUT", "/images/copies/{sha256}"),
     ("PUT", "/images/files/{sha256}"),
     ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}"),
+    ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}/pieces"),
     ("PUT", "/snapshot-imports/{uuid}/disks/{disk}"),
     ("POST", "/nodes/{name}/calls/{call_name}"),
 }

@@ -24,7 +24,7 @@ router = make_router("nodes", "/nodes/{name}/operations/{uuid}/snapshot")
 _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports use them
 
 
-def _scope(ctx: Context, caller: Caller) -> NodeScope:
+def node_scope(ctx: Context, caller: Caller) -> NodeScope:
     if not caller.node:  # a scope without a node would allow everything
         raise Forbidden("this path needs a node's token")
     return NodeScope(ctx.database, ctx, caller.node, caller.node_id)
@@ -38,14 +38,14 @@ LeaseNumber = Annotated[int, Query(ge=0, le=2**62)]
 async def upload_part(
     request: Request, ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, part: Part, lease: LeaseNumber
 ) -> Response:
-    upload = await run_sync(LeasedUpload, _scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
+    upload = await run_sync(LeasedUpload, node_scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
     await receive(request, upload, _threads)
     return Response(status_code=204)
 
 
 @router.get("/{part}", include_in_schema=False)
 async def download_part(ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, part: Part, lease: LeaseNumber) -> Response:
-    download = await run_sync(open_download, _scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
+    download = await run_sync(open_download, node_scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
     return streamed(download, _threads)
 
 

@@ -5,7 +5,7 @@ so. Foreign domains are listed and can be adopted; every other call refuses them
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -25,8 +25,6 @@ from fleet.hypervisor.contract import (
     Hypervisor,
     MigrationSpec,
     SerialPort,
-    SizeCheck,
-    any_size,
 )
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
@@ -558,15 +556,9 @@ class LibvirtHypervisor(Hypervisor):
         self._copies.copy_disk(source, spec, progress, cancelled)
 
     def copy_out(
-        self,
-        uuid: str,
-        progress: Progress,
-        cancelled: Cancelled,
-        check_size: SizeCheck = any_size,
-        *,
-        names: Sequence[str] = (ROOT,),
-    ) -> DiskCopyOut:
-        return self._copies.copy_out(uuid, progress, cancelled, check_size, names=names)
+        self, uuid: str, cancelled: Cancelled, *, names: Sequence[str] = (ROOT,)
+    ) -> AbstractContextManager[DiskCopyOut]:
+        return self._copies.copy_out(uuid, cancelled, names=names)
 
     def discard_copy(self, uuid: str) -> None:
         self._copies.discard_copy(uuid)

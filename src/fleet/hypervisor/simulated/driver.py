@@ -13,7 +13,6 @@ from urllib.parse import quote
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
-    CopiedDisk,
     DiskCopyOut,
     DiskMoveSpec,
     DiskSource,
@@ -22,10 +21,9 @@ from fleet.hypervisor.contract import (
     GuestInfo,
     Hypervisor,
     MigrationSpec,
-    SizeCheck,
-    any_size,
 )
 from fleet.hypervisor.disk_rules import disk_in_use, lacks_file, require_data_disk, spare_in_use
+from fleet.hypervisor.simulated.disks import SimulatedDisk
 from fleet.hypervisor.simulated.faults import Call, FaultPlan, Wait
 from fleet.hypervisor.simulated.state import SimulatedState, read_state, write_state
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
@@ -38,7 +36,6 @@ from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import only_fields
 from fleet.model.units import GIB
-from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.incoming import receive_file
 from fleet.storage.incoming_disk import IncomingDisk
 
@@ -101,19 +98,14 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("copy_disk", delayed=False) as state:
             if not state.domains.keys() & {source, spec.uuid}:
                 raise refused("the source's domain is no longer on this node")
+            for disk in spec.disks if spec.uuid not in state.domains else ():
+                original = SimulatedDisk(self._disk_path(source, disk.name), disk.size_gb * GIB)
+                original.copy_to(replace(original, path=self._disk_path(spec.uuid, disk.name)))
             state.write_files(spec.uuid, spec.disks)
 
-    def copy_out(
-        self,
-        uuid: str,
-        progress: Progress,
-        cancelled: Cancelled,
-        check_size: SizeCheck = any_size,
-        *,
-        names: Sequence[str] = (ROOT,),
-    ) -> DiskCopyOut:
-        """The copies are empty disks."""
-        self._wait("copy_out", "copying the disk", progress, cancelled)
+    @contextmanager
+    def copy_out(self, uuid: str, cancelled: Cancelled, *, names: Sequence[str] = (ROOT,)) -> Iterator[DiskCopyOut]:
+        self._wait("copy_out", "copying the disk", no_progress, cancelled)
         with self._call("copy_out", delayed=False) as state:
             domain = state.get(uuid)
             if not domain.owned or domain.adopted or not domain.disk_gb:
@@ -121,17 +113,24 @@ class SimulatedHypervisor(Hypervisor):
             sizes_gb = state.disk_sizes(uuid)
             if missing := sorted(set(names) - sizes_gb.keys()):
                 raise unfit_request(f"{domain.name} has no disk {', '.join(missing)}")
-        copies = {name: CopiedDisk(self._copies_of(uuid) / f"{name}.qcow2", sizes_gb[name]) for name in names}
-        with file_errors("the disk cannot be copied"):
-            self._copies_of(uuid).mkdir(exist_ok=True)
-            try:
-                for copy in copies.values():
-                    write_empty_qcow2(copy.path, copy.size_gb * GIB)
-                check_size(sum(copy.path.stat().st_size for copy in copies.values()))
-            except BaseException:
-                self.discard_copy(uuid)
-                raise
-        return DiskCopyOut(disks=copies, variables=None, frozen=False)
+        copies = {name: SimulatedDisk(self._copies_of(uuid) / f"{name}.raw", sizes_gb[name] * GIB) for name in names}
+        try:
+            with file_errors("the disk cannot be copied"):
+                for name, copy in copies.items():
+                    self.disk(uuid, name).copy_to(copy)
+            yield DiskCopyOut(disks=copies, variables=None, frozen=False)
+        finally:
+            self.discard_copy(uuid)
+
+    def disk(self, uuid: str, name: str = ROOT) -> SimulatedDisk:
+        """Open a disk as its guest would. Its content follows forks and migrations, but no evacuation."""
+        return SimulatedDisk(self._disk_path(uuid, name), read_state(self.path).disk_sizes(uuid)[name] * GIB)
+
+    def _disk_path(self, uuid: str, name: str) -> Path:
+        return self._disks_of(uuid) / f"{name}.raw"
+
+    def _disks_of(self, uuid: str) -> Path:
+        return self.path.with_name(f"{self.path.stem}.{uuid}.disks")
 
     def discard_copy(self, uuid: str) -> None:
         with file_errors("the copy of the disk cannot be removed", transient=True), suppress(FileNotFoundError):
@@ -336,9 +335,10 @@ class SimulatedHypervisor(Hypervisor):
                 )
                 self._count_occupied(state, uuid)
             state.data_files.get(uuid, {}).pop(disk.name, None)
+            self._disk_path(uuid, disk.name).unlink(missing_ok=True)
 
     def move_disk(self, spec: DiskMoveSpec) -> None:
-        """A simulated disk has no content, so no spare remains."""
+        """A simulated disk has one file in any pool, so no spare remains."""
         read_state(self.path).require_awake(spec.uuid)
         self._wait("move_disk", "copying the disk", spec.progress, spec.cancelled)
         spec.before_switch()
@@ -413,9 +413,10 @@ class SimulatedHypervisor(Hypervisor):
             state.domains.pop(uuid, None)
             if not keep_disks:
                 state.remove_files(uuid, pools)
+                shutil.rmtree(self._disks_of(uuid), ignore_errors=True)
 
     def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
-        """A simulated disk has no content to keep."""
+        """A simulated node keeps no leftovers."""
         with self._locked() as state:
             state.remove_files(uuid, [pool])
         return None
@@ -452,7 +453,10 @@ class SimulatedHypervisor(Hypervisor):
         domain = domains[spec.uuid]
         hardware = hardware_rules.hardware_on_arrival(domain, spec, is_saved=domain.stopped_by == StopCause.SAVED)
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.
-        simulated_hypervisor(self.path.parent, spec.endpoint.uri).put(
+        destination = simulated_hypervisor(self.path.parent, spec.endpoint.uri)
+        with suppress(FileNotFoundError):
+            self._disks_of(spec.uuid).rename(destination._disks_of(spec.uuid))  # noqa: SLF001 - it is of this class
+        destination.put(
             replace(domain, hardware=hardware, gpu_uuids=(), detached_disks=()),
             own_disk=spec.uuid in read_state(self.path).own_disks,
         )

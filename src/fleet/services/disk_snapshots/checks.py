@@ -11,6 +11,8 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.storage.formats.image_file import BadImage, read_new_facts
 
 FILE_BYTES_PER_GB_MAX: Final = GIB + 32 * MIB  # data that does not compress, and the tables of qcow2
+SUMS_BYTES_PER_GB_MAX: Final = MIB
+VARIABLES_BYTES_MAX: Final = 128 * MIB  # those of arm64 have 64 MiB
 
 
 def require_plausible_sizes(snapshot: DiskSnapshot) -> None:
@@ -18,6 +20,11 @@ def require_plausible_sizes(snapshot: DiskSnapshot) -> None:
         size_bytes = snapshot.disk_contents[disk.name].size_bytes
         if size_bytes > disk.size_gb * FILE_BYTES_PER_GB_MAX:
             raise Conflict(f"{size_bytes} bytes are too many for disk {disk.name}, which has {disk.size_gb} GiB")
+        link = snapshot.links.get(disk.name)
+        if link is not None and link.sums.size_bytes > disk.size_gb * SUMS_BYTES_PER_GB_MAX:
+            raise Conflict(f"{link.sums.size_bytes} bytes are too many for the sums of disk {disk.name}")
+    if snapshot.variables_size_bytes > VARIABLES_BYTES_MAX:
+        raise Conflict(f"{snapshot.variables_size_bytes} bytes are too many for the variables of UEFI")
 
 
 @store_errors()

@@ -53,9 +53,9 @@ def require_room(ctx: Context, store: DiskSnapshotStore, new: DiskSnapshot, need
     return free_bytes if limit is None else min(free_bytes, _left_under(ctx, limit, new, needed_bytes))
 
 
-def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot) -> None:
-    """Count the snapshot's size against its namespace, or raise Conflict."""
-    free_bytes = store.require_space(sized.stored_bytes)
+def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot, written_bytes: int = 0) -> None:
+    """Count the snapshot's size against its namespace, or raise Conflict. The store has `written_bytes` of it."""
+    free_bytes = store.require_space(sized.stored_bytes - written_bytes) + written_bytes
     limit = _lowest_limit(ctx, sized.namespace, free_bytes)
     used_bytes = disk_snapshots.reserve(ctx.database, sized, None if limit is None else limit.size_bytes)
     if limit is not None and used_bytes is not None:

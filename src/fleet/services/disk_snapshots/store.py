@@ -4,7 +4,7 @@
 |------------------------------|-----------------------------------------------------------------------------|
 | `UUID/`                      | a complete snapshot: `manifest.json`, and a file for each part              |
 | `incoming/UUID.PART.SHA256`  | a finished upload                                                           |
-| `incoming/UUID.RANDOM.PART`  | an unfinished upload                                                        |
+| `incoming/UUID.UPLOAD.PART`  | an unfinished upload                                                        |
 | `incoming/UUID.RANDOM`       | a folder that is being completed or removed                                 |
 | `hosts/MARKER`               | an empty file of each control host (`sharing.py`)                           |
 
@@ -145,6 +145,12 @@ class DiskSnapshotStore:
 
     def upload_path(self, uuid: str, part: str, sha256: str) -> Path:
         return fresh(self._incoming / f"{uuid}.{part}.{sha256}")
+
+    def finished_upload(self, uuid: str, part: str) -> Path | None:
+        return next(self._incoming.glob(f"{uuid}.{part}.{'?' * 64}"), None)
+
+    def unfinished_path(self, uuid: str, upload: str, part: str) -> Path:
+        return self._incoming / f"{uuid}.{upload}.{part}"
 
     def temporary_path(self, uuid: str) -> Path:
         return self._incoming / f"{uuid}.{secrets.token_hex(8)}"

@@ -16,13 +16,6 @@ POLL_SECONDS: Final = 0.25
 Watch = Callable[[int], None]  # gets the percentage that is done; an error that it raises ends qemu-img
 
 
-def compress_export(socket: Path, export: str, target: Path, watch: Watch) -> None:
-    """Write the disk that an NBD server exports to a compressed qcow2."""
-    path = str(socket).replace(",", ",,")
-    source = f"driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={path},file.export={export}"
-    _run(["convert", "-p", *COMPRESSED_QCOW2, "--image-opts", source, str(target)], watch)
-
-
 def compress_file(source: Path, source_format: str, target: Path, watch: Watch) -> None:
     """The caller must have checked which other files the source names."""
     _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)

@@ -23,12 +23,12 @@ from fleet.model.progress import never, no_progress
 from fleet.storage.directory.disk_files import files_of
 from fleet.storage.directory.folders import MARKER_FILE
 from fleet.storage.directory.volumes import DirectoryVolumes
-from fleet.storage.formats import qemu_img
 from fleet.storage.formats.qcow2 import virtual_bytes
+from tests.hypervisor import snapshot_files
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state
-from tests.hypervisor.snapshot_files import put_disk_image, take_snapshot
+from tests.hypervisor.snapshot_files import copied, put_disk_image, take_snapshot
 from tests.servers import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900), pytest.mark.usefixtures("qemu_img")]
@@ -106,7 +106,7 @@ def test_fork_and_restored_snapshot_show_one_instant(
     driver.create(guest)
     let_it_write()
     before(monkeypatch, import_libvirt()[0].virDomain, "blockJobAbort", let_it_write)
-    before(monkeypatch, qemu_img, "compress_export", let_it_write)
+    before(monkeypatch, snapshot_files, "qcow2_of", let_it_write)
 
     driver.copy_disk(UUID, FORK, no_progress, never)
     assert runs(driver)
@@ -122,7 +122,7 @@ def test_fork_and_restored_snapshot_show_one_instant(
 
 @pytest.mark.parametrize("guest_is", ["stopped", "saved", "without a disk"])
 def test_disks_that_no_guest_has_open_are_copied(
-    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, guest_is: str
+    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tmp_path: Path, guest_is: str
 ) -> None:
     driver.create(replace(GUEST, boot=put_disk_image(driver), starts=False))
     for number, disk in enumerate(files(driver, UUID), 1):
@@ -137,12 +137,12 @@ def test_disks_that_no_guest_has_open_are_copied(
     state_before = state(driver)
 
     driver.copy_disk(UUID, FORK, no_progress, never)
-    copy = driver.copy_out(UUID, no_progress, never, names=NAMES)
+    copy = copied(driver, UUID, NAMES)
 
     for name, original, forked in zip(NAMES, files(driver, UUID), files(driver, FORK.uuid), strict=True):
         subprocess.run(["qemu-img", "compare", "-U", original, forked], check=True)
-        subprocess.run(["qemu-img", "compare", "-U", original, copy.disks[name].path], check=True)
-        assert copy.disks[name].path.is_relative_to(original.parent)
+        (tmp_path / "copy").write_bytes(copy[name])
+        subprocess.run(["qemu-img", "compare", "-U", original, tmp_path / "copy"], check=True)
     root = json.loads(subprocess.check_output(["qemu-img", "info", "--output=json", files(driver, FORK.uuid)[0]]))
     assert (Path(root["backing-filename"]).parent, root["actual-size"] < 2**21) == (driver.images.folder, True)
     assert state(driver) == state_before
@@ -155,14 +155,14 @@ def test_no_disk_is_left_out_silently_and_each_pool_needs_room(
 ) -> None:
     driver.create(replace(GUEST, starts=False))
     with pytest.raises(HypervisorError, match="has no disk other"):
-        driver.copy_out(UUID, no_progress, never, names=(ROOT, "other"))
+        copied(driver, UUID, (ROOT, "other"))
     with pytest.raises(HypervisorError, match=r"differ from those of the fork \(logs\)"):
         driver.copy_disk(UUID, replace(FORK, data_disks=FORK.data_disks[:1]), no_progress, never)
     source = take_snapshot(driver, UUID, NAMES)
 
     monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=0 if "bulk" in path.parts else 2**40))
     with pytest.raises(HypervisorError, match=r"no room .* in pool bulk"):
-        driver.copy_out(UUID, no_progress, never, names=NAMES)
+        copied(driver, UUID, NAMES)
     with pytest.raises(HypervisorError, match=r"no room .* in pool bulk"):
         driver.copy_disk(UUID, FORK, no_progress, never)
     with pytest.raises(HypervisorError, match=r"no room .* in pool bulk"):
@@ -253,10 +253,10 @@ def test_clean_up_leaves_an_offline_pool_for_later(driver: LibvirtHypervisor, tm
 
     driver.create(GUEST)
     with pytest.MonkeyPatch.context() as patch:
-        before(patch, qemu_img, "compress_export", kill)
+        before(patch, snapshot_files, "qcow2_of", kill)
         patch.setattr(DiskExport, "discard", lambda _: None)
         with pytest.raises(SystemExit):
-            driver.copy_out(UUID, no_progress, never, names=(ROOT, "data"))
+            copied(driver, UUID, (ROOT, "data"))
     assert pools_with("*.scratch.qcow2") == ["bulk", "guests"]
     (tmp_path / "bulk" / MARKER_FILE).unlink()
 

@@ -22,6 +22,7 @@ from fleet.storage.directory.disk_files import data_path, is_blank
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny
+from tests.hypervisor.snapshot_files import copied
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
@@ -308,6 +309,6 @@ def test_missing_file_of_a_defined_disk_is_not_replaced(nodes: list[Node]) -> No
     with pytest.raises(HypervisorError, match="file of disk local is missing"):
         a.driver.start(UUID)
     with pytest.raises(HypervisorError, match="file of disk local is missing"):
-        a.driver.copy_out(UUID, lambda _report: None, lambda: False, names=["local"])
+        copied(a.driver, UUID, ["local"])
 
     assert not path_of(a, LOCAL).exists()

@@ -17,7 +17,6 @@ from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.progress import never
 from fleet.model.units import MIB
 from fleet.storage import switch_signs
 from fleet.storage.home import VARIABLES
@@ -31,7 +30,7 @@ from tests.hypervisor.libvirt_driver import (
     watching_variables,
 )
 from tests.hypervisor.single_guest import EMPTY, UUID
-from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, copied, put_disk_image, write_as_guest
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
@@ -258,9 +257,7 @@ def test_variables_are_kept_current_for_an_evacuation(driver, host_packages, tmp
         driver.create(uefi_guest(driver, host_packages, tmp_path))
         move_root(driver, UUID, "bulk")
         write_and_wait(b"after the move")
-        driver.copy_out(UUID, lambda _report: write_and_wait(b"during a snapshot"), never)
-        assert is_copied(b"during a snapshot")
-        driver.discard_copy(UUID)
+        copied(driver, UUID, first=lambda: write_and_wait(b"during a snapshot"))
     driver.stop(UUID, force=True)
     write(b"just before the stop")
 

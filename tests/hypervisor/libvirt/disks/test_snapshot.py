@@ -5,6 +5,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -15,13 +16,12 @@ from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
 from fleet.model.progress import never, no_progress
-from fleet.storage.formats import qemu_img
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state
-from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, copied, put_disk_image, write_as_guest
 from tests.servers import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900), pytest.mark.usefixtures("qemu_img")]
@@ -52,42 +52,27 @@ def sockets(driver: LibvirtHypervisor) -> set[Path]:
     return set(sockets_folder(driver.uri, driver.images.folder.parent).glob("libvirt-*"))
 
 
-def before_compressing(monkeypatch: pytest.MonkeyPatch, action) -> None:
-    compress = qemu_img.compress_export
-
-    def act_first(*arguments):
-        action()
-        compress(*arguments)
-
-    monkeypatch.setattr(qemu_img, "compress_export", act_first)
-
-
 def test_copy_shows_the_moment_of_its_start_and_boots_alone(
-    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    driver: LibvirtHypervisor, libvirt_host: LibvirtHost, tmp_path: Path
 ) -> None:
     write_as_guest(driver, UUID, "write -P 7 1M 1M", "write -z 2M 1M")
     later = ("write -P 9 1M 64k", "discard 1536k 64k", "write -P 9 2M 64k", "write -z 3M 64k", "write -P 9 500M 64k")
-    before_compressing(monkeypatch, lambda: write_as_guest(driver, UUID, *later))
+    copy = tmp_path / "copy.qcow2"
 
-    copy = driver.copy_out(UUID, no_progress, never)
+    copy.write_bytes(copied(driver, UUID, first=lambda: write_as_guest(driver, UUID, *later))[ROOT])
 
     expected = tmp_path / "expected.raw"
     expected.write_bytes(IMAGE_CONTENT[:MIB] + b"\7" * MIB + b"\0" * MIB + IMAGE_CONTENT[3 * MIB :])
-    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disks[ROOT].path, expected], check=True)
-    info = json.loads(
-        subprocess.check_output(["qemu-img", "info", "-f", "qcow2", "--output=json", copy.disks[ROOT].path])
-    )
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy, expected], check=True)
+    info = json.loads(subprocess.check_output(["qemu-img", "info", "-f", "qcow2", "--output=json", copy]))
     assert ("backing-filename" in info, info["virtual-size"]) == (False, 2**30)
-    assert copy.disks[ROOT].path.stat().st_size < MIB
-    assert copy.disks[ROOT].path.stat().st_mode & 0o077 == 0
-    assert leftovers(driver) == ["transit"]
+    assert copy.stat().st_size < MIB
+    assert leftovers(driver) == []
     libvirt_host.run(["qemu-io", "-rU", "-f", "qcow2", "-c", "read -P 9 1M 64k", driver.folder / UUID / "disk.qcow2"])
 
     serial = tmp_path / "serial"
     plain_qemu = ["qemu-system-x86_64", "-m", "16", "-nodefaults", "-display", "none", "-serial", f"file:{serial}"]
-    libvirt_host.run(
-        [*plain_qemu, "-drive", f"file={copy.disks[ROOT].path},format=qcow2", "-daemonize", "-pidfile", "export.pid"]
-    )
+    libvirt_host.run([*plain_qemu, "-drive", f"file={copy},format=qcow2", "-daemonize", "-pidfile", "export.pid"])
     try:
         wait_until(lambda: serial.read_bytes() == b"U", seconds=BOOT_SECONDS_MAX, what="the boot of the copy")
     finally:
@@ -97,55 +82,40 @@ def test_copy_shows_the_moment_of_its_start_and_boots_alone(
 def test_paused_guest_stays_paused(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:
     libvirt_host.run(["virsh", "suspend", UUID])
 
-    driver.copy_out(UUID, no_progress, never)
+    copied(driver, UUID)
 
     assert state(driver)[0] is DomainState.PAUSED
 
 
-def test_cancel_and_full_disk_leave_nothing(driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancel_leaves_nothing(driver: LibvirtHypervisor) -> None:
     with pytest.raises(HypervisorError, match="cancelled"):
-        driver.copy_out(UUID, no_progress, lambda: "job" in leftovers(driver))
+        copied(driver, UUID, first=lambda: raise_if_cancelled(lambda: "job" in leftovers(driver)))
     assert leftovers(driver) == []
 
-    before_compressing(monkeypatch, lambda: monkeypatch.setattr("shutil.disk_usage", lambda _: full))
-    full = type("Usage", (), {"free": MIB})
-    with pytest.raises(HypervisorError, match="no room for more of the snapshot"):
-        driver.copy_out(UUID, no_progress, never)
+
+def test_job_ends_when_scratch_space_runs_out_even_if_its_reader_is_stuck(
+    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_pool() -> None:
+        monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=MIB))
+        wait_until(lambda: "job" not in leftovers(driver), seconds=120, what="the end of the job")
+        write_as_guest(driver, UUID, "write -P 9 1M 64k")
+
+    with pytest.raises(HypervisorError, match="no room for the blocks that the guest overwrites") as caught:
+        copied(driver, UUID, first=fill_pool)
+
+    assert not caught.value.transient
     assert leftovers(driver) == []
     assert state(driver) == (DomainState.RUNNING, None)
 
 
-def test_copy_that_outgrows_its_room_ends_before_the_disk_is_compressed(
-    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write_as_guest(driver, UUID, "write -P 7 1M 8M")
-    # At this rate, the copy takes several seconds.
-    monkeypatch.setattr(qemu_img, "COMPRESSED_QCOW2", (*qemu_img.COMPRESSED_QCOW2, "-r", "1M"))
-    reports = []
-
-    def allow_nothing(size_bytes: int) -> None:
-        if size_bytes:
-            assert "job" in leftovers(driver)
-            raise unfit_request("no room")
-
-    with pytest.raises(HypervisorError, match="no room"):
-        driver.copy_out(UUID, reports.append, never, allow_nothing)
-
-    assert reports[-1].percent < 100
-    assert leftovers(driver) == []
-
-
-def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(
-    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    before_compressing(monkeypatch, lambda: driver.stop(UUID, force=True))
-
+def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(driver: LibvirtHypervisor) -> None:
     with pytest.raises(HypervisorError, match="ended early") as caught:
-        driver.copy_out(UUID, no_progress, never)
+        copied(driver, UUID, first=lambda: driver.stop(UUID, force=True))
 
     assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, True)
-    assert driver.copy_out(UUID, no_progress, never).disks[ROOT].size_gb == 1
-    assert leftovers(driver) == ["transit"]
+    assert copied(driver, UUID).keys() == {ROOT}
+    assert leftovers(driver) == []
 
 
 def test_restarted_worker_ends_what_a_killed_one_has_left(
@@ -156,10 +126,9 @@ def test_restarted_worker_ends_what_a_killed_one_has_left(
 
     for left in (["job", "transit"], ["reader", "job", "transit"]):
         with pytest.MonkeyPatch.context() as patch:
-            before_compressing(patch, kill)
             patch.setattr(DiskExport, "discard", lambda _: None)
             with pytest.raises(SystemExit):
-                driver.copy_out(UUID, no_progress, never)
+                copied(driver, UUID, first=kill)
         libvirt_host.kill_libvirtd()
         assert leftovers(driver) == left
 
@@ -188,8 +157,7 @@ def test_copies_of_a_stopped_guest_leave_no_socket_and_reuse_their_readers(
 
     monkeypatch.setattr(connection_class, "createXML", note_reader)
     for _ in range(2):
-        driver.copy_out(UUID, no_progress, never)
-        driver.discard_copy(UUID)
+        copied(driver, UUID)
         driver.copy_disk(UUID, replace(EMPTY, uuid=str(uuid4())), no_progress, never)
 
     assert sockets(driver) == before
@@ -236,6 +204,6 @@ def test_backup_of_another_program_is_left_alone(driver: LibvirtHypervisor, libv
     domain.backupBegin(f"<domainbackup mode='pull'>{server}</domainbackup>", None)
 
     with pytest.raises(HypervisorError, match="another job"):
-        driver.copy_out(UUID, no_progress, never)
+        copied(driver, UUID)
 
     assert leftovers(driver) == ["job"]

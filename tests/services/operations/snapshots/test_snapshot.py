@@ -38,7 +38,7 @@ def at(point: str, action):
 def assert_nothing_is_left(site: Outage) -> None:
     catalogue.tidy(site.context)
     assert (store_of(site).uuids(), store_of(site).incoming_uuids(), site.count("disk_snapshots")) == (set(), set(), 0)
-    assert list(site.instances_folder.rglob("*.qcow2")) == []
+    assert list(site.instances_folder.rglob("*.copies")) == []
 
 
 def test_refusals_name_their_cause(site: Outage) -> None:
@@ -67,9 +67,10 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
     reserve = disk_snapshots.reserve
     read = disk_snapshots.bytes_beside
 
-    def reserve_together(*args):
-        both_arrive.wait()
-        return reserve(*args)
+    def reserve_together(db, sized, *args):
+        if sized.stored_bytes == sized.size_bytes:  # the disk comes before its sums
+            both_arrive.wait()
+        return reserve(db, sized, *args)
 
     def read_together(source, new):
         used_bytes = read(source, new)
@@ -87,7 +88,9 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
     assert any("SNAPSHOT_GB_MAX is 0.001" in (site.operation(uuid).error or "") for uuid in racing)
 
 
-@pytest.mark.parametrize("point", ["worker_before_hypervisor_snapshot", "worker_after_snapshot_upload"])
+@pytest.mark.parametrize(
+    "point", ["worker_before_hypervisor_snapshot", "worker_during_snapshot_copy", "worker_after_snapshot_upload"]
+)
 def test_cancel_leaves_nothing(site: Outage, point: str) -> None:
     (uuid,) = site.fill(1)
     operation = take_snapshot(site.context, uuid, None, "daily").operation_id
@@ -100,7 +103,7 @@ def test_cancel_leaves_nothing(site: Outage, point: str) -> None:
 def test_deadline_ends_a_snapshot(site: Outage) -> None:
     (uuid,) = site.fill(1)
     operation = take_snapshot(site.context, uuid, None, None).operation_id
-    fault = at("worker_after_hypervisor_snapshot", lambda: execute(site.db, "UPDATE operations SET deadline_at = 1"))
+    fault = at("worker_after_snapshot_upload", lambda: execute(site.db, "UPDATE operations SET deadline_at = 1"))
     assert site.carry_out(operation, fault=fault) == "failed"
     assert "deadline" in (site.operation(operation).error or "")
     assert_nothing_is_left(site)

@@ -71,7 +71,7 @@ def test_every_held_disk_is_stored_counted_and_rebuilt(site: Outage, uuid: str) 
 def test_snapshot_of_only_the_root_disk_keeps_the_first_format(site: Outage) -> None:
     (uuid,) = site.fill(1, data_disks=[asdict(CACHE)])
     only_root = taken(site, uuid)
-    assert (list(only_root.contents), store_of(site).manifest(only_root.uuid).format) == (["disk"], 1)
+    assert (list(only_root.contents), store_of(site).manifest(only_root.uuid).format) == (["disk", "disk.sums"], 1)
 
 
 def test_earlier_release_cannot_take_or_install_only_the_root_disk(site: Outage, uuid: str) -> None:

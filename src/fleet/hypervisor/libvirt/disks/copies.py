@@ -1,10 +1,11 @@
 """The part of the libvirt driver that copies disks: for a fork, to a snapshot, and from one."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec, SizeCheck, any_size
+from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
@@ -52,18 +53,12 @@ class GuestCopies:
             saved_variables.save(volumes[spec.pool])
 
     def copy_out(
-        self,
-        uuid: str,
-        progress: Progress,
-        cancelled: Cancelled,
-        check_size: SizeCheck = any_size,
-        *,
-        names: Sequence[str] = (ROOT,),
-    ) -> DiskCopyOut:
+        self, uuid: str, cancelled: Cancelled, *, names: Sequence[str] = (ROOT,)
+    ) -> AbstractContextManager[DiskCopyOut]:
         self.access.catch_up(uuid)
         self.link.on_domain(uuid, lambda domain: self.access.require_files(domain, names))
         export = replace(self._export(uuid), reader_cpus=self.confinement.read_shared_cpus().cpus)
-        return export.run(names, self.images.reservation_bytes, progress, cancelled, check_size)
+        return export.serve(names, self.images.reservation_bytes, cancelled)
 
     def discard_copy(self, uuid: str) -> None:
         self._export(uuid).discard()

@@ -1,19 +1,21 @@
-"""Copying a guest's disks for a snapshot, in one pass (ADR 29).
+"""Serving a guest's disks for a snapshot (ADR 29).
 
-A backup job of libvirt makes QEMU serve the disks of one moment on a socket, from which qemu-img reads and compresses.
+A backup job of libvirt makes QEMU serve the disks of one moment on a socket, from which the worker reads them.
 
 | step | a killed worker leaves | `discard` |
 |---|---|---|
 | make the transit folders | these, by which the next worker finds the rest | removes them, last |
 | start a reader for disks not in use | its socket; the reader too, if libvirtd restarted | removes both |
 | freeze, begin the job, thaw | a frozen guest | thaws it, first |
-| compress | the job, which blocks migrations and fills its scratch files | aborts it |
+| read | the job, which blocks migrations and fills its scratch files | aborts it |
 """
 
+import errno
 import os
+import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -21,7 +23,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut, SizeCheck
+from fleet.disk_stream.nbd import NbdClient, NbdError
+from fleet.hypervisor.contract import DiskCopyOut
 from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
@@ -29,17 +32,16 @@ from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
-from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.model.progress import Cancelled
 from fleet.storage.files import require_room
-from fleet.storage.formats import qemu_img
-from fleet.storage.formats.image_file import read_facts
 from fleet.storage.transit import TransitFolders
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
 
 SOCKETS_FOLDER: Final = "snapshot-sockets"  # in BLOBS_PATH
 SOCKET_PREFIX: Final = "libvirt-"
-HEADROOM_BYTES: Final = 256 * 2**20  # for what qemu-img and the guest write between two looks at the free space
+HEADROOM_BYTES: Final = 256 * 2**20  # for what the guest overwrites between two looks at the free space
+WATCH_SECONDS: Final = 0.1
 ABORT_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.05
 
@@ -74,47 +76,33 @@ class DiskExport:
     reader_cpus: str = ""  # a CPU list; empty: all
     freeze_seconds: int = FREEZE_SECONDS
 
-    def run(
-        self, names: Sequence[str], reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck
-    ) -> DiskCopyOut:
+    @contextmanager
+    def serve(self, names: Sequence[str], reserved_bytes: int, cancelled: Cancelled) -> Iterator[DiskCopyOut]:
         guest, disks = self._require_disks(names)
         pools = self.transit.storage.online(self.uuid, (disk.pool for disk in disks)).keys()
         self.discard()
-        copies: dict[str, Path] = {}
 
-        def written_bytes() -> int:
-            return sum(copy.stat().st_size for copy in copies.values())
-
-        def watch(finished_disks: int, percent: int) -> None:
-            # qemu-img reports whole percents. Between them, the growth of the files shows that less is left.
-            remainder = (len(disks) - finished_disks, 100 - percent, -written_bytes())
-            progress(ProgressReport("copying the disk", (finished_disks * 100 + percent) // len(disks), remainder))
-            raise_if_cancelled(cancelled)
-            for pool in pools:  # the scratch files of all disks grow until the job ends
-                content = f"more of the snapshot in pool {pool}"
+        def require_scratch_room() -> None:
+            for pool in pools:
+                content = f"the blocks that the guest overwrites during the snapshot, in pool {pool}"
                 require_room(self.transit.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
-            check_size(written_bytes())
 
         try:
             with file_errors("the disk cannot be copied"):
                 self.transit.begin(pools)
-                for disk in disks:
-                    copies[disk.name] = self.transit.new_file(".qcow2", disk.pool)
-                watch(0, 0)
+                require_scratch_room()
+                raise_if_cancelled(cancelled)
                 begin = partial(self._begin, disks=disks)
                 seconds = DISK_CALL_SECONDS + self.freeze_seconds
                 moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
-                variables = self._copy_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
-                for number, name in enumerate(names):
-                    self._compress(moment.exports[name], copies[name], partial(watch, number))
-                self._end_job()
-                check_size(written_bytes())
-                copied = {name: _described(copy) for name, copy in copies.items()}
-        except BaseException:
-            with suppress(HypervisorError):  # the folders stay, so the next attempt or worker tries again
+                variables = firmware.read_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
+            with self._watching(require_scratch_room), self._reading(moment, names, cancelled) as clients:
+                yield DiskCopyOut(disks=clients, variables=variables, frozen=moment.frozen)
+            self._end_job()
+        finally:
+            # After an error the folders stay, so the next attempt or worker tries again.
+            with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=self.uuid):
                 self.discard()
-            raise
-        return DiskCopyOut(disks=copied, variables=variables, frozen=moment.frozen)
 
     def discard(self) -> None:
         self.thaw()
@@ -191,33 +179,67 @@ class DiskExport:
             ET.SubElement(element, "scratch", file=str(self.transit.new_path(".scratch.qcow2", disk.pool)))
         return ET.tostring(backup, encoding="unicode")
 
-    def _copy_variables(self, folder: Path) -> Path | None:
-        content = firmware.read_variables(folder)
-        if content is None:
-            return None
-        copy = self.transit.new_file(".fd")
-        copy.write_bytes(content)
-        return copy
+    @contextmanager
+    def _watching(self, require_scratch_room: Callable[[], None]) -> Iterator[None]:
+        """End the job before its scratch files fill a pool, for QEMU would then fail the guest's writes.
 
-    def _compress(self, export: _Export, disk: Path, watch: qemu_img.Watch) -> None:
-        """The copy shows one moment only if the job outlasts it."""
+        This needs a thread, because the reader may wait for the API for minutes.
+        """
+        has_ended = threading.Event()
+        shortages: list[HypervisorError] = []
 
-        def has_job(connection: Any) -> bool:
-            active = self._active_domains(connection)
-            return any(self._has_job(domain) for domain in active if domain.UUIDString() == export.uuid)
+        def watch() -> None:
+            try:
+                while not has_ended.wait(WATCH_SECONDS):
+                    with file_errors("the free space for the snapshot is unknown", transient=True):
+                        require_scratch_room()
+            except HypervisorError as shortage:
+                shortages.append(shortage)
+            while not has_ended.is_set():
+                with logged_errors(_log, "snapshot.not_aborted", instance_id=self.uuid):
+                    self._end_job()
+                    return
+                has_ended.wait(1)
 
+        in_thread("watch-scratch", watch)
+        try:
+            yield
+        except HypervisorError as error:
+            if shortages:
+                raise shortages[0] from error
+            raise
+        finally:
+            has_ended.set()
+
+    @contextmanager
+    def _reading(self, moment: _Moment, names: Sequence[str], cancelled: Cancelled) -> Iterator[dict[str, NbdClient]]:
+        """The copy shows one moment only if the jobs outlast it."""
+
+        def have_jobs(connection: Any) -> bool:
+            with_job = {domain.UUIDString() for domain in self._active_domains(connection) if self._has_job(domain)}
+            return all(export.uuid in with_job for export in moment.exports.values())
+
+        waiting = partial(raise_if_cancelled, cancelled)
         failure = None
         try:
-            qemu_img.compress_export(self._socket_of(export.uuid), export.target, disk, watch)
-        except HypervisorError as error:
-            if error.fault is not Fault.REFUSED:
-                raise
+            with ExitStack() as stack:
+                clients = {}
+                for name in names:
+                    export = moment.exports[name]
+                    socket = self._socket_of(export.uuid)
+                    clients[name] = stack.enter_context(NbdClient(socket, export.target, waiting))
+                yield clients
+        except NbdError as error:
             failure = error
-        if not self.link.call(has_job, lane=Lane.STEER, uuid=self.uuid):
+        if not self.link.call(have_jobs, lane=Lane.STEER, uuid=self.uuid):
             problem = "the copy of the disk ended early, because the guest stopped or its job was aborted"
             raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True) from failure
-        if failure is not None:
-            raise failure
+        if failure is None:
+            return
+        problem = f"the disk cannot be read: {failure}"
+        if failure.errno in {None, errno.ESHUTDOWN}:  # libvirt may not know yet that the guest has stopped
+            raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True) from failure
+        raise refused(problem) from failure
 
     def _end_job(self) -> None:
         def end(connection: Any) -> bool:
@@ -265,11 +287,6 @@ class DiskExport:
     @property
     def _reader_name(self) -> str:
         return READER_PREFIX + self.uuid
-
-
-def _described(copy: Path) -> CopiedDisk:
-    with copy.open("rb") as file:
-        return CopiedDisk(copy, read_facts(file, "the snapshot", copy.stat().st_size).min_disk_gb)
 
 
 def discard_all(exports: Sequence[DiskExport]) -> None:

@@ -1,21 +1,25 @@
 """Taking a disk snapshot: the request, and the reports of its node. Their side is `agent/snapshot.py`.
 
-| step                 | leaves                                      | after a crash, the next attempt          |
-|----------------------|---------------------------------------------|------------------------------------------|
-| request              | the row, in state `creating`                |                                          |
-| `begin`, the copy    | a compressed file on the node               | copies again                             |
-| `room`, meanwhile    | if it refuses: the size, in the schedule    |                                          |
-| `reserve`            | its size in the row, within the limit       | releases that, and copies again          |
-| upload               | files in the store's folder `incoming`      | removes them, and copies again           |
-| `done`: the manifest | a complete snapshot in the store            | only commits it                          |
-| `done`: the commit   | the state `ready`; the rotation follows     |                                          |
+| step                       | leaves                                          | after a crash, the next attempt   |
+|----------------------------|-------------------------------------------------|-----------------------------------|
+| request                    | the row, in state `creating`                    |                                   |
+| `begin`                    | holds on the parents                            | chooses them again                |
+| the copy, piece by piece   | files in `incoming`, and their sizes in the row | releases these, and copies again  |
+| a piece that has no room   | the size that was refused, in the schedule      |                                   |
+| the read-back of each file | the file under its SHA-256                      | removes it, and copies again      |
+| `streamed`: the manifest   | a complete snapshot in the store                | only commits it                   |
+| `streamed`: the commit     | the state `ready`; the rotation follows         |                                   |
+
+`snapshot_pieces.py` has the pieces and the read-back.
+compat(0.4.0): its workers call `room` while they copy, then `reserve`, upload whole files, and call `done`.
 
 If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
 """
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Annotated, Final
 
@@ -32,18 +36,18 @@ from fleet.ledger.records.snapshots import disk_snapshots, history_clock, snapsh
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
 from fleet.model.data_disks import DiskName
 from fleet.model.descent import certain_after
-from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
+from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
 from fleet.model.operation_params import SnapshotParams
 from fleet.model.sizes import Size
-from fleet.model.units import MIB
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue, checks, history, limits
+from fleet.services.disk_snapshots import catalogue, chains, checks, history, limits
 from fleet.services.disk_snapshots.sharing import proven_store, unless_hanging
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 from fleet.services.operations.acceptance import read_situation, require_accepted
@@ -57,10 +61,10 @@ DEADLINE_SECONDS: Final = 3600
 DEADLINE_SECONDS_PER_GB: Final = 120
 NAME_KEPT_CHARACTERS: Final = 40  # of the instance's name; leaves room for the time and a part of the uuid
 COPIES_MAX: Final = 2  # concurrent snapshots on one node; its guests need the disk and the CPUs too
-VARIABLES_BYTES_MAX: Final = 128 * MIB  # those of arm64 have 64 MiB
 
 FileBytes = Annotated[int, Field(ge=1)]
 Sha256 = Annotated[str, Field(pattern="^([0-9a-f]{64})?$")]
+SHA256: Final = re.compile("[0-9a-f]{64}")
 
 _log = get_logger(__name__)
 
@@ -179,6 +183,9 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
 @dataclass(frozen=True, slots=True)
 class SnapshotJob:
     disks: tuple[str, ...]  # the names of those to copy
+    is_streamed: bool = False  # compat(0.4.0): its API takes only whole files
+    parent_sums: Mapping[str, Content] = field(default_factory=dict)  # by the name of each disk that has a parent
+    rate_mb: int = 0  # per second; 0: no limit
 
 
 def being_taken(operation: HeldOperation) -> DiskSnapshot:
@@ -189,7 +196,7 @@ def being_taken(operation: HeldOperation) -> DiskSnapshot:
 
 
 @operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.STORE)
-def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
+def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob | WorkResult | None:
     """The worker has removed what an earlier attempt left on the node.
 
     compat(0.2.0): its workers know no job, so None stands for that of an instance without data disks.
@@ -235,12 +242,25 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
         pool=instance.pool,
         data_disks=instance.data_disks,
         data_contents={},
+        links={},
         **size._asdict(),
     )
     if instance.data_disks:
         snapshot = replace(snapshot, disk_ids=instance.disk_ids)
-    disk_snapshots.begin_copy(operation.db, snapshot)
-    return SnapshotJob(tuple(disk.name for disk in snapshot.disks)) if instance.data_disks else None
+    names = tuple(disk.name for disk in snapshot.disks)
+    if not can_stream:
+        disk_snapshots.begin_copy(operation.db, snapshot)
+        return SnapshotJob(names) if instance.data_disks else None
+    links = chains.choose_parents(operation.ctx, store, snapshot)
+    disk_snapshots.begin_copy(operation.db, replace(snapshot, links=links))
+    parent_uuids = {name: link.parent for name, link in links.items() if link.parent}
+    parents = disk_snapshots.stored(operation.db, set(parent_uuids.values())) if parent_uuids else {}
+    return SnapshotJob(
+        disks=names,
+        is_streamed=True,
+        parent_sums={name: parents[uuid].links[name].sums for name, uuid in parent_uuids.items()},
+        rate_mb=operation.ctx.configuration().snapshot_rate_mb if snapshot.scheduled else 0,
+    )
 
 
 @operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.STORE)
@@ -249,7 +269,7 @@ def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**
     ctx = operation.ctx
     snapshot = being_taken(operation)
     store = proven_store(ctx)
-    with _noting_refusal(operation, size_bytes):
+    with noting_refusal(operation, size_bytes):
         return limits.require_room(ctx, store, snapshot, size_bytes)
 
 
@@ -257,7 +277,7 @@ def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**
 def reserve(
     operation: HeldOperation,
     size_bytes: FileBytes,
-    variables_size_bytes: Annotated[int, Field(ge=0, le=VARIABLES_BYTES_MAX)],
+    variables_size_bytes: Annotated[int, Field(ge=0, le=checks.VARIABLES_BYTES_MAX)],
     data_size_bytes: Mapping[DiskName, FileBytes] | None = None,
 ) -> None:
     """Allow uploads of exactly these sizes, or raise Conflict."""
@@ -270,12 +290,12 @@ def reserve(
     sized = snapshot.with_contents({name: Content(size) for name, size in sizes.items()})
     checks.require_plausible_sizes(sized)
     store = proven_store(ctx)
-    with _noting_refusal(operation, sized.stored_bytes):
+    with noting_refusal(operation, sized.stored_bytes):
         limits.reserve(ctx, store, sized)
 
 
 @contextmanager
-def _noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[None]:
+def noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[None]:
     try:
         yield
     except Conflict:
@@ -298,12 +318,33 @@ def done(
     contents = {
         name: replace(content, sha256=digests.get(name, "")) for name, content in reserved.disk_contents.items()
     }
-    snapshot = replace(
-        reserved.with_contents(contents),
-        state=DiskSnapshotState.READY,
-        variables_sha256=variables_sha256,
-        frozen=frozen,
+    return _publish(
+        operation, replace(reserved.with_contents(contents), variables_sha256=variables_sha256, frozen=frozen)
     )
+
+
+@operation_call("snapshot.streamed", OperationKind.SNAPSHOT, lane=Lane.STORE)
+def streamed(
+    operation: HeldOperation, contents: Mapping[str, Content], increments: Sequence[str], *, frozen: bool
+) -> WorkResult:
+    """`contents` has what was read back, by part. The node may have dropped a parent, so it names the increments."""
+    reserved = being_taken(operation)
+    expected_parts = reserved.contents.keys() - {VARIABLES}
+    if not reserved.links or contents.keys() - {VARIABLES} != expected_parts:
+        raise Conflict(f"the node has sent the parts {', '.join(contents)} instead of {', '.join(expected_parts)}")
+    if not all(map(reserved.is_increment, increments)):
+        raise Conflict("the node has sent an increment of a disk that has no parent")
+    links = {name: link if name in increments else Link() for name, link in reserved.links.items()}
+    snapshot = replace(reserved, links=links, variables_size_bytes=0, frozen=frozen)
+    for part, content in contents.items():
+        if not SHA256.fullmatch(content.sha256):  # it becomes a part of a path
+            raise invalid("contents", f"the {part} has no SHA-256")
+        snapshot = snapshot.with_part(part, content)
+    return _publish(operation, snapshot)
+
+
+def _publish(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
+    snapshot = replace(snapshot, state=DiskSnapshotState.READY)
     store = proven_store(operation.ctx)
     if not store.has(snapshot.uuid):
         if interruption := operation.interruption():
