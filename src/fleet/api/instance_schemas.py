@@ -23,6 +23,7 @@ from fleet.model.interfaces import guest_macs, interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.migration import BANDWIDTH_MB_MAX
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.update import affinity_of
 
@@ -108,6 +109,7 @@ class InstanceAnswer(ResponseModel):
     snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
     snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
+    snapshot_policy: PolicyUse = source("request.snapshot_policy", PolicyUse.ON, "`off`: no policy covers it")
     tags: dict[str, str]
     metadata: dict[str, Any]
     protected: bool = Field(description="It cannot be deleted, rebuilt or restored")

@@ -47,6 +47,8 @@ FLAGS: Final = {
     "initrd_url": "--initrd",
     "initrd_sha256": "--initrd",
     "snapshot_keep": "--snapshot-keep",
+    "snapshot_policy": "--snapshot-policy",
+    "every_seconds": "--every",
     **{field: f"--{option.replace('_', '-')}" for option, field in API_NAMES.items() if field.endswith("_seconds")},
 }
 _OTHER_FIELD: Final = re.compile(r"(?<= )(?:max_cpus|max_memory_mb|huge_pages_mb)\b")  # in a conflict of two fields

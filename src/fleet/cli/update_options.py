@@ -13,6 +13,7 @@ from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
 from fleet.client.routes import without_none
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.lifecycle import RestartPolicy
 
 Texts = list[str] | None
@@ -35,6 +36,7 @@ class UpdateOptions(RateOptions):
     shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; at most 1h")] = None
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
+    snapshot_policy: Annotated[PolicyUse | None, Option(help="Whether a snapshot policy may cover it")] = None
     network: Annotated[Texts, Option(help="All networks of a stopped guest, as in a create; it leaves others")] = None
     floating: Annotated[
         Texts, Option(metavar="NET=IP,...", help="Let these pass the filter too; NET= for none (admin)")
@@ -70,7 +72,7 @@ class UpdateOptions(RateOptions):
         if self.restart is not None:
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
-        body |= without_none(shutdown_seconds=self.shutdown_timeout)
+        body |= without_none(snapshot_policy=self.snapshot_policy, shutdown_seconds=self.shutdown_timeout)
         body |= self.rate_fields()
         body |= self._interface_fields()
         if not body:

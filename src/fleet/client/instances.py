@@ -33,6 +33,7 @@ class InstanceFields(TypedDict, total=False):
     snapshot: str
     snapshot_every_seconds: int
     snapshot_keep: int
+    snapshot_policy: str
     ssh_keys: list[str]
     user_data: str
     networks: list[str]
@@ -73,6 +74,7 @@ class InstanceChanges(TypedDict, total=False):
     protected: bool
     snapshot_every_seconds: int
     snapshot_keep: int
+    snapshot_policy: str
     restart: str
     shutdown_seconds: int
     disk_iops: int

@@ -91,6 +91,7 @@ class Instance(Record):
     snapshot: str | None
     snapshot_every_seconds: int
     snapshot_keep: int
+    snapshot_policy: str = "on"
     tags: dict[str, str]
     metadata: dict[str, Any]
     protected: bool

@@ -42,6 +42,7 @@ from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, SHUTDOWN_SECONDS_MAX
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.stored_request import StoredRequest
 from fleet.model.supply import Need
@@ -145,6 +146,9 @@ Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_
 Restart = Annotated[
     RestartPolicy, Field(strict=False, description="`on-failure` starts the guest again after a crash or a panic")
 ]
+PolicySwitch = Annotated[
+    PolicyUse, Field(strict=False, description="`off`: no snapshot policy covers it; its own schedule still does")
+]
 ShutdownSeconds = Annotated[
     int, Field(ge=1, le=SHUTDOWN_SECONDS_MAX, description="A stop or reboot cuts the power after this time")
 ]
@@ -214,6 +218,9 @@ class InstanceRequest(StrictModel):
     ] = Field(default=0, description="Take snapshots this often; 0: never")
     snapshot_keep: Annotated[SnapshotCount, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}"
+    )
+    snapshot_policy: Annotated[PolicySwitch, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = (
+        PolicyUse.ON
     )
     data_disks: Annotated[DataDisks, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
         default_factory=list

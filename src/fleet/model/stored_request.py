@@ -23,6 +23,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     snapshot: str
     snapshot_every_seconds: int
     snapshot_keep: int
+    snapshot_policy: str
     data_disks: Sequence[Mapping[str, Any]]
     ssh_keys: Sequence[str]
     user_data: str

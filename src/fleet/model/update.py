@@ -16,6 +16,7 @@ from fleet.model.request import (
     Affinity,
     InstanceRequest,
     Name,
+    PolicySwitch,
     Restart,
     Rules,
     ShutdownSeconds,
@@ -23,6 +24,7 @@ from fleet.model.request import (
     SnapshotInterval,
 )
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.stored_request import StoredRequest, only_fields, without_fields
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
@@ -52,6 +54,7 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     protected: bool = Field(default=False, description="A protected instance cannot be deleted, rebuilt or restored")
     snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: no longer")
     snapshot_keep: SnapshotCount = Field(default=0, description="Scheduled snapshots to keep")
+    snapshot_policy: PolicySwitch = PolicyUse.ON
     restart: Restart = RestartPolicy.NO
     shutdown_seconds: ShutdownSeconds = SHUTDOWN_SECONDS_DEFAULT
     disk_iops: DiskIops = 0
@@ -69,9 +72,8 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     def applied_to(self, stored: StoredRequest) -> StoredRequest:
         """Return the stored request with all changes but those of its interfaces. Raises InvalidRequest."""
         given = self.model_fields_set
-        body = self.model_dump(
-            mode="json", include=given & {"restart", "shutdown_seconds", "placement_rules", "affinity", *LIMIT_FIELDS}
-        )
+        replaced = {"restart", "shutdown_seconds", "snapshot_policy", "placement_rules", "affinity", *LIMIT_FIELDS}
+        body = self.model_dump(mode="json", include=given & replaced)
         if body.get("affinity") == {}:
             body["affinity"] = None
         if "tags" in given:
@@ -130,6 +132,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "placement_rules": stored.get("placement_rules") or [],
         "affinity": affinity_of(stored) or None,
         **{name: stored.get(name, 0) for name in SCHEDULE_FIELDS},
+        "snapshot_policy": stored.get("snapshot_policy", PolicyUse.ON.value),
         "metadata": _merged(stored.get("metadata"), {"affinity": None}),
         "restart": stored.get("restart", RestartPolicy.NO.value),
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),

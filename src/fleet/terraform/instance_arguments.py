@@ -138,6 +138,7 @@ _LISTED: Final = (
     Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
     Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
     Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
+    Argument("snapshot_policy", TEXT, Change.IN_PLACE, "`off`: no snapshot policy covers it", "on"),
     Argument("disk_iops", NUMBER, Change.IN_PLACE, "A limit for all disks together; default: the ceiling", Unknown),
     Argument("disk_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for all disks together; default: the ceiling", Unknown),
     Argument("network_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for each interface; default: the ceiling", Unknown),

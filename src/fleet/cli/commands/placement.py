@@ -42,6 +42,7 @@ from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
 from fleet.model.spelling import suggestion
@@ -99,6 +100,7 @@ class GuestOptions:
     ] = None
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often, such as 24h")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots; default: 7")] = None
+    snapshot_policy: Annotated[PolicyUse | None, Option(help="off: no snapshot policy covers it")] = None
     ssh_key: Annotated[list[str] | None, Option(metavar="FILE|KEY", help="A public key for login; repeatable")] = None
     user_data: Annotated[str | None, Option(metavar="FILE", help="User data for cloud-init, at most 64 KiB")] = None
     network: Annotated[list[str] | None, Option(metavar="NAME[,K=V]", help=NETWORK_HELP)] = None

@@ -74,6 +74,27 @@ FEATURES: Final = (
     _setting("r0032", "a default restart policy", "DEFAULT_RESTART", default="no"),
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
     _Feature(
+        since="r0034",
+        name="a snapshot policy",  # an earlier release would know neither its window nor new instances
+        users=Sql("""
+            SELECT CASE WHEN scope = '*' THEN '' ELSE scope END AS namespace, '' AS name, '' AS uuid
+            FROM (SELECT scope FROM snapshot_policies
+                UNION SELECT policy FROM snapshot_schedules WHERE policy IS NOT NULL) scopes
+            ORDER BY scope LIMIT :limit
+        """),
+        remedy="run `fleet snapshot policy unset`, and give the instances schedules of their own",
+    ),
+    _Feature(
+        since="r0034",
+        name="an instance that is left out of snapshot policies",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.snapshot_policy') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="update the instance with --snapshot-policy on",
+    ),
+    _Feature(
         since="r0033",
         name="a task that takes guests off a broken host",  # an earlier release would take the live node for fenced
         users=Sql(f"""

@@ -1,14 +1,14 @@
 // The fields of a snapshot schedule, for a create and an update.
 
-import { INTEGER, TIME } from "../lib/types.js";
+import { INTEGER, OFF, TIME } from "../lib/types.js";
 
-export const scheduleFields = ({ snapshot_every_seconds: seconds, snapshot_keep: keep } = {}) => [
+export const scheduleFields = ({ snapshot_every_seconds: seconds, snapshot_keep: keep, snapshot_policy: use } = {}) => [
   {
     name: "snapshot_every_seconds",
     label: "Snapshot every",
     type: TIME,
     value: seconds,
-    placeholder: "never",
+    placeholder: "as the policy says",
     hint: "Such as 24h.",
   },
   {
@@ -19,4 +19,5 @@ export const scheduleFields = ({ snapshot_every_seconds: seconds, snapshot_keep:
     placeholder: "7",
     hint: "Only scheduled ones count.",
   },
+  { name: "snapshot_policy", label: "Leave out of the snapshot policy", type: OFF, value: use },
 ];

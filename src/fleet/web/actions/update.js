@@ -23,6 +23,7 @@ const LABELS = {
   shutdown_seconds: "shutdown timeout",
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
+  snapshot_policy: "use of the snapshot policy",
 };
 
 /** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
@@ -45,6 +46,9 @@ function changes(before, after) {
     shutdown_seconds: number("shutdown_seconds"),
     snapshot_every_seconds: number("snapshot_every_seconds"),
     snapshot_keep: number("snapshot_keep"),
+    snapshot_policy: differs(before.snapshot_policy, after.snapshot_policy)
+      ? (after.snapshot_policy ?? "on")
+      : undefined,
     force: after.force,
   };
 }
@@ -53,6 +57,7 @@ export function update(instance) {
   const { affinity, ...metadata } = instance.metadata;
   // The field has one tag per line, so it leaves out the others, and they stay as they are.
   const tags = Object.fromEntries(Object.entries(instance.tags).filter((pair) => !/[\r\n]/.test(pair.join())));
+  const maySchedule = !refusalOf(instance, "schedule_snapshots");
   const before = {
     name: instance.name,
     tags,
@@ -65,6 +70,7 @@ export function update(instance) {
     shutdown_seconds: instance.external ? undefined : instance.shutdown_seconds,
     snapshot_every_seconds: instance.snapshot_every_seconds || undefined,
     snapshot_keep: instance.snapshot_every_seconds ? instance.snapshot_keep : undefined,
+    snapshot_policy: maySchedule && instance.snapshot_policy === "off" ? "off" : undefined,
   };
   const setsRates = session.admin && !instance.external;
   const send = (body, more) =>
@@ -89,7 +95,7 @@ export function update(instance) {
       { name: "placement_rules", label: "Rules", type: JSON_VALUE, value: before.placement_rules },
       { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
-      ...(refusalOf(instance, "schedule_snapshots") ? [] : scheduleFields(before)),
+      ...(maySchedule ? scheduleFields(before) : []),
       !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
       ...(setsRates ? rateFields(instance) : []),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },

@@ -37,6 +37,7 @@ export const DIGEST = { ...LONG_TEXT, parse: (text) => text.toLowerCase() };
 export const FILE = { input: "file", wide: true };
 export const FLAG = { input: "checkbox" };
 export const RESTART = { ...FLAG, checked: "on-failure" };
+export const OFF = { ...FLAG, checked: "off" };
 export const DOCUMENT = { ...TEXT, rows: 3, file: true, verbatim: true };
 export const NAMES = { parse: (text) => split(text, /[\s,]/), show: (names) => names.join(", ") };
 export const INTEGER = { parse: (text) => (isInteger(text) ? +text : fail("Write a whole number")), show: String };

@@ -48,8 +48,8 @@ const networkInterface = ({ network, addresses, floating, filtered, gateways, dn
   dns.map((address) => el("p", `DNS ${address}`)),
 ];
 
-const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>
-  seconds > 0 && `every ${TIME.show(seconds)}, keeping ${keep}`;
+const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep, snapshot_policy: use }) =>
+  seconds > 0 ? `every ${TIME.show(seconds)}, keeping ${keep}` : use === "off" && "left out of the policy";
 
 const pin = ({ node, placement }) =>
   placement.node && node && placement.node !== node ? `${placement.node} (does not hold)` : placement.node;

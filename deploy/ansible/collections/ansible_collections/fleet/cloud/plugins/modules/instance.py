@@ -125,6 +125,10 @@ options:
   snapshot_keep:
     description: The number of scheduled snapshots to keep.
     type: int
+  snapshot_policy:
+    description: With V(off), no snapshot policy covers the instance. Its own schedule still does.
+    type: str
+    choices: ["on", "off"]
   image:
     description: The name of the image to boot. Fixed at creation.
     type: str

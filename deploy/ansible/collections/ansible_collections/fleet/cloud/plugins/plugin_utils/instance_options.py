@@ -31,6 +31,7 @@ SETTINGS: Final = (
     "shutdown_seconds",
     "snapshot_every_seconds",
     "snapshot_keep",
+    "snapshot_policy",
     *LIMIT_FIELDS,
 )
 """These change in place, and an update takes their whole value."""
@@ -65,6 +66,7 @@ def changeable(instance: Instance) -> dict[str, Any]:
         "protected": instance.protected,
         **{name: instance.raw.get(name) for name in SETTINGS},
         "shutdown_seconds": instance.shutdown_seconds or SHUTDOWN_SECONDS_DEFAULT,  # compat(0.3.0): its API has none
+        "snapshot_policy": instance.snapshot_policy,  # compat(0.4.0): likewise
     }
 
 
@@ -85,6 +87,8 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *fixed, *ONLY_AT_CREATION)
     if values.get("shutdown_seconds") == SHUTDOWN_SECONDS_DEFAULT:  # compat(0.3.0): it refuses the field
         del values["shutdown_seconds"]
+    if values.get("snapshot_policy") == "on":  # compat(0.4.0): likewise
+        del values["snapshot_policy"]
     values |= run.given("pool")
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources

@@ -1,0 +1,80 @@
+"""A span of local time that recurs each day, such as 01:00-05:00 in Europe/Berlin.
+
+| when summer time                                 | the window                                  |
+|--------------------------------------------------|---------------------------------------------|
+| begins or ends inside it                         | is an hour shorter or longer                |
+| skips one of its ends                            | has that end an hour later on the clock     |
+| skips so much that nothing would be left of it   | opens an hour later, for its usual length   |
+| repeats one of its ends                          | takes the first of the two moments          |
+"""
+
+import re
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from functools import cache
+from typing import Final, NamedTuple, Self
+from zoneinfo import ZoneInfo, available_timezones
+
+from fleet.model.input_errors import shown
+from fleet.model.spelling import suggestion
+
+DAY: Final = timedelta(days=1)
+_SYNTAX: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]|24(?=:00)):([0-5]\d)", re.ASCII)
+
+
+class Opening(NamedTuple):
+    day: date  # on which it opens
+    opens_at_us: int
+    closes_at_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class DailyWindow:
+    start: timedelta  # after midnight
+    end: timedelta  # after the same midnight, so more than a day if the window crosses the next
+    zone: ZoneInfo
+
+    @classmethod
+    def parse(cls, text: str, zone: str = "UTC") -> Self:
+        match = _SYNTAX.fullmatch(text)
+        if match is None:
+            raise ValueError(f"{shown(text)} is not a window; write for example 01:00-05:00 or 22:30-04:00")
+        start = timedelta(hours=int(match[1]), minutes=int(match[2]))
+        end = timedelta(hours=int(match[3]), minutes=int(match[4]))
+        if start == end:
+            raise ValueError(f"{text} is empty: it ends when it begins")
+        return cls(start, end if end > start else end + DAY, ZoneInfo(zone))
+
+    def on(self, day: date) -> Opening:
+        midnight = datetime.combine(day, time(), self.zone)
+        opens_at = (midnight + self.start).timestamp()  # such a sum follows the wall clock
+        closes_at = (midnight + self.end).timestamp()
+        if closes_at <= opens_at:
+            closes_at = opens_at + (self.end - self.start).total_seconds()
+        return Opening(day, int(opens_at) * 1_000_000, int(closes_at) * 1_000_000)
+
+    def first_from(self, at_us: int) -> Opening:
+        """Return the opening that includes this moment, or else the next."""
+        today = datetime.fromtimestamp(at_us // 1_000_000, self.zone).date()
+        openings = (self.on(today + days * DAY) for days in range(-1, 3))
+        return next(opening for opening in openings if at_us < opening.closes_at_us)
+
+    def last_until(self, at_us: int) -> Opening:
+        """Return the opening that includes this moment, or else the one before."""
+        opening = self.first_from(at_us)
+        return opening if opening.opens_at_us <= at_us else self.on(opening.day - DAY)
+
+    def is_open(self, at_us: int) -> bool:
+        return self.first_from(at_us).opens_at_us <= at_us
+
+
+def checked_zone(name: str) -> str:
+    if name not in _zones():
+        hint = suggestion(name, _zones(), 0.8) or "; write for example Europe/Berlin or UTC"
+        raise ValueError(f"{shown(name)} is not a known time zone{hint}")
+    return name
+
+
+@cache
+def _zones() -> frozenset[str]:
+    return frozenset(available_timezones() - {"localtime"})  # that one can differ between the control hosts

@@ -1,0 +1,32 @@
+"""Whether a guest's disks are saved."""
+
+from enum import StrEnum
+
+
+class PolicyUse(StrEnum):
+    """The request field `snapshot_policy`."""
+
+    ON = "on"
+    OFF = "off"
+
+
+class Coverage(StrEnum):
+    """In the order of the list: the worst first."""
+
+    UNCOVERED = "uncovered"  # nothing takes its snapshots
+    OVERDUE = "overdue"
+    WAITING = "waiting"  # it has no good snapshot yet
+    COVERED = "covered"
+    NO_DISK = "no_disk"
+
+
+class Cover(StrEnum):
+    """What takes a guest's snapshots, or why nothing does."""
+
+    SCHEDULE = "schedule"
+    NAMESPACE_POLICY = "namespace_policy"
+    CLUSTER_POLICY = "cluster_policy"
+    NO_POLICY = "no_policy"
+    POLICY_OFF = "policy_off"
+    ADOPTED = "adopted"
+    NO_DISK = "no_disk"
