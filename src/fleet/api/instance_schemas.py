@@ -23,8 +23,8 @@ from fleet.model.interfaces import guest_macs, interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.migration import BANDWIDTH_MB_MAX
-from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.request import Name, ShutdownSeconds
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.update import affinity_of
 
 

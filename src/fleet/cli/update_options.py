@@ -13,8 +13,8 @@ from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
 from fleet.client.routes import without_none
-from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.snapshot_coverage import PolicyUse
 
 Texts = list[str] | None
 

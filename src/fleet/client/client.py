@@ -12,6 +12,7 @@ from fleet.client.nodes import Nodes, Tasks
 from fleet.client.quotas import Quotas
 from fleet.client.records import Status
 from fleet.client.session import Session
+from fleet.client.snapshot_policies import SnapshotPolicies
 from fleet.client.snapshots import Snapshots
 
 
@@ -39,6 +40,10 @@ class Client(Session):
     @property
     def snapshots(self) -> Snapshots:
         return Snapshots(self)
+
+    @property
+    def snapshot_policies(self) -> SnapshotPolicies:
+        return SnapshotPolicies(self)
 
     @property
     def networks(self) -> Networks:

@@ -91,7 +91,7 @@ class Instance(Record):
     snapshot: str | None
     snapshot_every_seconds: int
     snapshot_keep: int
-    snapshot_policy: str = "on"
+    snapshot_policy: str = ""
     tags: dict[str, str]
     metadata: dict[str, Any]
     protected: bool
@@ -295,6 +295,34 @@ class Image(Record):
     has_copy: bool | None
     created_at: datetime
     warnings: list[str] = field(default_factory=list, compare=False)  # only from `add`
+
+
+@dataclass(frozen=True, kw_only=True)
+class SnapshotPolicy(Record):
+    namespace: str | None
+    every_seconds: int
+    keep: int
+    window: str | None
+    zone: str
+    opens_at: datetime | None
+    closes_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class LastGoodSnapshot(Record):
+    uuid: str
+    name: str
+    taken_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class GuestCoverage(Record):
+    uuid: str
+    name: str
+    namespace: str
+    coverage: str
+    cover: str
+    last_good: LastGoodSnapshot | None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -370,6 +370,8 @@ def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) 
     if any(name in result.changed for name in SCHEDULE_FIELDS):
         every_seconds = after.request.get("snapshot_every_seconds", 0)
         snapshot_schedules.change(batch, after.uuid, every_seconds, after.request.get("snapshot_keep", 0))
+    if "snapshot_policy" in result.changed and "snapshot_policy" in after.request:  # it is stored only if it is off
+        snapshot_schedules.leave_policy(batch, after.uuid)
     for event in new_events:
         events.record(batch, *event[:5], by=event.by)
     batch.send()

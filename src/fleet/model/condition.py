@@ -167,7 +167,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "pool", "A pool has leftovers that fleet could not delete.", "FleetUndeletableLeftovers"
     ),
     ConditionKind.SNAPSHOT_OVERDUE: Traits(
-        "instance", "A scheduled snapshot is an hour late.", "FleetSnapshotsOverdue"
+        "instance",
+        "A scheduled snapshot is missing an hour after its time, or after the end of its policy's window.",
+        "FleetSnapshotsOverdue",
     ),
     ConditionKind.BACKUP_OVERDUE: Traits("cluster", "The ledger has had no backup for two days.", "FleetBackupOverdue"),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(

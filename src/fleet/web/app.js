@@ -9,6 +9,7 @@ import { empty, pageHeader } from "./ui/widgets.js";
 import { auditView } from "./views/audit.js";
 import { backtestView, backtestsView } from "./views/backtests.js";
 import { claimsView } from "./views/claims.js";
+import { coverageView } from "./views/coverage.js";
 import { createView } from "./views/create.js";
 import { decisionView, decisionsView } from "./views/decisions.js";
 import { gpusView } from "./views/gpus.js";
@@ -35,6 +36,7 @@ const GROUPS = {
     { path: "instances", title: "Instances", needs: "GET /instances", view: instancesView, item: instanceView },
     { path: "create", title: "Create instance", needs: "POST /instances", view: createView, under: "instances" },
     { path: "snapshots", title: "Snapshots", needs: "GET /snapshots", view: snapshotsView, item: snapshotView },
+    { path: "coverage", title: "Coverage", needs: "GET /snapshot-coverage", view: coverageView },
     { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
     { path: "networks", title: "Networks", needs: "GET /networks", view: networksView, item: networkView },
   ],

@@ -89,7 +89,8 @@ def test_overview_says_whether_a_host_may_die(page: Page) -> None:
     page.visit("")
     page.activate("No. The loss of a host could need a person.")
 
-    subjects = ["Database", "Redis", "API", "Reconciler", "Storage", "Fencing", "Room", "Backups"]
+    subjects = ["Database", "Redis", "API", "Reconciler", "Storage", "Fencing", "Room"]
+    subjects += ["Ledger backups", "Guest backups"]
     assert page.texts(".status-checks strong") == subjects
     assert "systemctl restart sf-backup" in page.texts(".status-checks code")
     assert page.fits()

@@ -15,6 +15,7 @@ from fleet.api.schemas import ResponseModel
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing, of_servers
 from fleet.services.monitoring import attention
+from fleet.services.monitoring.status import guest_backups
 from fleet.services.monitoring.status.check import Subject
 from fleet.services.monitoring.status.report import StatusReader
 
@@ -35,11 +36,22 @@ class StatusCheckAnswer(ResponseModel):
     notes: list[str] = Field(description="What does not change the answer, such as replicas that would wait")
 
 
+class GuestBackupsAnswer(ResponseModel):
+    """The guests with disks, counted as `GET /snapshot-coverage` lists them."""
+
+    summary: str
+    uncovered: int
+    overdue: int
+    waiting: int
+    covered: int
+
+
 class StatusAnswer(ResponseModel):
     conditions: list[ConditionAnswer] = Field(description="As in `GET /attention`; they do not change the answer")
     unknown: list[attention.Unknown] = Field(description="The subjects of which there may be more conditions")
     can_lose_host: bool = Field(description="Whether all checks are `ok`")
     checks: list[StatusCheckAnswer]
+    guests: GuestBackupsAnswer = Field(description="Their snapshots; this does not change the answer")
     expiring: Expiries = Field(description="As in `GET /attention`; it does not change the answer")
 
 
@@ -55,4 +67,10 @@ def _answer(ctx: Context, reader: StatusReader) -> StatusAnswer:
     stalls = of_servers.stalls(status.database_states)
     conditions = listing.current(ctx.database, status.troubles, is_admin=True, unstored=stalls)
     troubles = attention.shortened(status.troubles)
-    return StatusAnswer.of(status, conditions=conditions, unknown=troubles.unknown, expiring=troubles.expiring)
+    return StatusAnswer.of(
+        status,
+        conditions=conditions,
+        unknown=troubles.unknown,
+        expiring=troubles.expiring,
+        guests=guest_backups.read(ctx.database),
+    )

@@ -42,9 +42,9 @@ from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
-from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
+from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.spelling import suggestion
 from fleet.names import SYSTEM
 from fleet.placement.explain.ruled_out import predicate, stage_words

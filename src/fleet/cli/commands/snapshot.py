@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli import completion, sizes
+from fleet.cli.commands import snapshot_policy
 from fleet.cli.flags import CommandGroup
 from fleet.cli.names import find_snapshot, instance_path, split
 from fleet.cli.outcome import CliRefusal, Misused
@@ -24,6 +25,7 @@ from fleet.client.snapshots import ROOT, ImportOptions, disk_of
 from fleet.model.image import Firmware
 
 app = CommandGroup()
+app.add_typer(snapshot_policy.app, name="policy", help="Take snapshots of all instances, in a nightly window.")
 COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")
 Snapshot = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)]
 Namespace = Annotated[str | None, Option(help="Only in this namespace")]
@@ -193,6 +195,9 @@ def import_snapshot(
     if cli.output.is_human:
         in_namespace = f" --namespace {namespace}" if namespace else ""
         note(f"start it with: fleet instance create {name} --snapshot {name}{in_namespace} --wait")
+
+
+app.command()(snapshot_policy.coverage)
 
 
 def _size_mb(snapshot: dict[str, Any]) -> int:

@@ -108,6 +108,16 @@ def _print_checks(output: Output, answer: Mapping[str, Any]) -> None:
         for problem in check["problems"]:
             output.text(INDENT + problem["detail"])
             output.text(f"{INDENT}next: {problem['next_step']}")
+    if "guests" in answer:  # compat(0.4.0)
+        _print_guests(output, answer["guests"])
+
+
+def _print_guests(output: Output, guests: Mapping[str, Any]) -> None:
+    """This line has no verdict, because it does not change the answer."""
+    is_lacking = guests["uncovered"] or guests["overdue"]
+    output.text(f"{'guests':<12}{'-':<5}{guests['summary']}", style="yellow" if is_lacking else "")
+    if is_lacking:
+        output.text(f"{INDENT}`fleet snapshot coverage` lists them")
 
 
 def _print_expiries(output: Output, expiring: Mapping[str, Any]) -> None:

@@ -445,7 +445,23 @@ table(
     column("attempt_at", Moment, index=True),
     column("needed_bytes", BigInteger, "0", since=18),  # the size at which the last copy did not fit
     column("needed_at", Moment, "0", since=18),
+    column("policy", Name, null=True, index=True, since=34),  # this and the next four: `policy_schedules.py`
+    column("policy_window", String(80), "", since=34),
+    column("covered_at", Moment, "0", since=34),
+    column("saved_at", Moment, "0", since=34),
+    column("opens_at", Moment, null=True, since=34),
+    index("due_at", since=34),
     since=15,
+)
+
+table(
+    "snapshot_policies",
+    column("scope", Name, primary_key=True),  # a namespace, or `*` for the cluster
+    column("every_seconds", Integer),
+    column("keep", Integer),
+    column("daily_window", String(11)),  # empty: at any time
+    column("zone", String(64)),
+    since=34,
 )
 
 table(

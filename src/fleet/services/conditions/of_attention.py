@@ -230,7 +230,7 @@ def _late_instance(instance: LateInstance) -> Condition:
         object=instance.uuid,
         sentence=f"The scheduled snapshot of instance {qualified(instance.namespace, instance.name)} is overdue.",
         next_step=f"`fleet instance events {instance.uuid}` says why. "
-        "Usual causes are a full store, a limit, and a node that is down or being drained.",
+        "Usual causes are a full store, a limit, a node that is down or being drained, and too short a window.",
         started_at=instance.due_at_us,
     )
 

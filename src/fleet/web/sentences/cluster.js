@@ -40,6 +40,8 @@ export const CLUSTER = {
   "namespace deleted": () => "The namespace was deleted",
   "namespace quota set": ({ before, after }) => `The quota was set${because(changes(before, after))}`,
   "namespace quota removed": () => "The quota was removed",
+  "snapshot policy set": ({ before }) => `The snapshot policy was ${before ? "changed" : "set"}`,
+  "snapshot policy removed": () => "The snapshot policy was removed",
   "key created": keyCreated,
   "key rotated": ({ key, grace_seconds: seconds }) =>
     `The key${named(key)} got a new secret${seconds ? `; the former one works for another ${duration(seconds)}` : ""}`,

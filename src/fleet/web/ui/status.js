@@ -4,7 +4,7 @@ import { get } from "../lib/api.js";
 import { el, withCode } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, notice, section } from "./widgets.js";
+import { badge, link, notice, section } from "./widgets.js";
 
 const POLL_SECONDS = 15;
 const LABELS = {
@@ -15,7 +15,7 @@ const LABELS = {
   storage: "Storage",
   fencing: "Fencing",
   room: "Room",
-  backups: "Backups",
+  backups: "Ledger backups",
 };
 
 const problem = ({ detail, next_step: next }) => [el("p", withCode(detail)), el("p.soft", "Next: ", withCode(next))];
@@ -29,14 +29,23 @@ const checkCard = ({ subject, ok, summary, problems, notes }) =>
     problems.map(problem),
   );
 
+/** It has no verdict, because it does not change the answer. */
+const guestsCard = ({ summary }) =>
+  el(
+    "div.card",
+    { key: "guests" },
+    el("header", el("strong", "Guest backups"), link("Coverage", "coverage")),
+    el("p.soft", summary),
+  );
+
 /** The checks are folded: a fleet with one control host always fails some, and they would fill its first screen. */
-export function statusReport({ can_lose_host: canLose, checks }) {
+export function statusReport({ can_lose_host: canLose, checks, guests }) {
   const verdict = canLose
     ? "Yes. The fleet would recover from the loss of any one host by itself."
     : "No. The loss of a host could need a person.";
   const passed = el("span.soft", ` ${checks.filter(({ ok }) => ok).length} of ${checks.length} checks pass.`);
   const summary = el(`summary.notice.${canLose ? "good" : "warn"}`, verdict, passed);
-  return el("details", summary, el("div.status-checks", checks.map(checkCard)));
+  return el("details", summary, el("div.status-checks", checks.map(checkCard), guests && guestsCard(guests)));
 }
 
 export function statusSection() {

@@ -66,7 +66,7 @@ sf_mariadb_table_grants:
   config: {api: *all, reconciler: [SELECT, INSERT]}
   decision_bases: &append_only {api: [SELECT, INSERT], reconciler: [SELECT, INSERT, DELETE]}
   decisions: *append_only
-  disk_snapshots: {api: *all, reconciler: [SELECT, INSERT]}
+  disk_snapshots: {api: *all, reconciler: [SELECT, INSERT, UPDATE:rotating]}
   events: *append_only
   fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
@@ -107,7 +107,8 @@ sf_mariadb_table_grants:
   snapshot_checks: {api: *all, reconciler: [SELECT]}
   snapshot_holds: {api: *all, reconciler: [SELECT]}
   snapshot_hosts: {api: *all, reconciler: [SELECT]}
-  snapshot_schedules: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
+  snapshot_policies: {api: *all, reconciler: [SELECT]}
+  snapshot_schedules: {api: *all, reconciler: *all}
   storages: {api: *no_delete, reconciler: *no_delete}
   summaries: {api: [SELECT], reconciler: *no_delete}
   task_moves: {api: *no_delete, reconciler: *all}

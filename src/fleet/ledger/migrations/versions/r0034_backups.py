@@ -1,7 +1,7 @@
 """Chains of snapshots and their verification. Earlier releases ignore the tables and columns."""
 
 from alembic import op
-from sqlalchemy import JSON, BigInteger, Column, String
+from sqlalchemy import JSON, BigInteger, Column, Integer, String
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
@@ -11,9 +11,11 @@ down_revision = "r0033"
 
 def upgrade() -> None:
     _add_chains()
+    _add_policies()
 
 
 def downgrade() -> None:
+    _drop_policies()
     _drop_chains()
 
 
@@ -61,3 +63,31 @@ def _drop_chains() -> None:
     op.drop_index("ix_disk_snapshots_pinned", "disk_snapshots")
     for name in ("verify_requested_at", "verified_at", "pinned", "kept_bytes", "kept_disks", "sums_bytes", "links"):
         op.drop_column("disk_snapshots", name)
+
+
+def _add_policies() -> None:
+    op.create_table(
+        "snapshot_policies",
+        Column("scope", String(63), primary_key=True),
+        Column("every_seconds", Integer, nullable=False),
+        Column("keep", Integer, nullable=False),
+        Column("daily_window", String(11), nullable=False),
+        Column("zone", String(64), nullable=False),
+        **TABLE_OPTIONS,
+    )
+    op.add_column("snapshot_schedules", Column("policy", String(63)))
+    op.add_column("snapshot_schedules", Column("policy_window", String(80), nullable=False, server_default=""))
+    op.add_column("snapshot_schedules", Column("covered_at", BigInteger, nullable=False, server_default="0"))
+    op.add_column("snapshot_schedules", Column("saved_at", BigInteger, nullable=False, server_default="0"))
+    op.add_column("snapshot_schedules", Column("opens_at", BigInteger))
+    op.create_index("ix_snapshot_schedules_policy", "snapshot_schedules", ["policy"])
+    op.create_index("ix_snapshot_schedules_due_at", "snapshot_schedules", ["due_at"])
+
+
+def _drop_policies() -> None:
+    op.execute("DELETE FROM snapshot_schedules WHERE policy IS NOT NULL")
+    op.drop_index("ix_snapshot_schedules_due_at", "snapshot_schedules")
+    op.drop_index("ix_snapshot_schedules_policy", "snapshot_schedules")
+    for name in ("opens_at", "saved_at", "covered_at", "policy_window", "policy"):
+        op.drop_column("snapshot_schedules", name)
+    op.drop_table("snapshot_policies")

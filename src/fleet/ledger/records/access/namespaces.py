@@ -30,6 +30,7 @@ DELETE = Sql("""
     AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.namespace = :name AND s.state = 'ready')
 """)
 DELETE_QUOTA = Sql("DELETE FROM namespace_quotas WHERE namespace = :name")
+DELETE_SNAPSHOT_POLICY = Sql("DELETE FROM snapshot_policies WHERE scope = :name")
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
 SNAPSHOTS = Sql("SELECT COUNT(*) FROM disk_snapshots WHERE namespace = :name AND state = 'ready'")
 # Locks the namespace. This serializes changes to its keys with each other and with its deletion.
@@ -102,6 +103,7 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
             for table in KEY_TABLES:
                 table.delete_all.run(conn, namespace=name)
             DELETE_QUOTA.run(conn, name=name)
+            DELETE_SNAPSHOT_POLICY.run(conn, name=name)
             events.record(conn, "namespace", name, "namespace deleted", {}, by=by)
             attempted = True
             return True

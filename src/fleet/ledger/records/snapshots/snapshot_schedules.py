@@ -1,7 +1,7 @@
-"""When instances get their scheduled disk snapshots. A row follows the two `snapshot_*` fields of a stored request.
+"""When instances get their scheduled snapshots. A row follows a stored request, or a policy (`policy_schedules.py`).
 
-Each instance has a fixed place within its interval, which comes from its uuid. So instances that are created together
-do not start together, and a late snapshot does not shift the following ones.
+Without a window, each instance has a fixed place within its interval, which comes from its uuid. So instances that are
+created together do not start together, and a late snapshot does not shift the following ones.
 """
 
 import hashlib
@@ -13,26 +13,38 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Batch, Source, Sql, from_row
+from fleet.ledger.records.snapshots.snapshot_policies import IS_UNDER_POLICY, JOIN_POLICY
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
 OVERDUE_SECONDS = 3600  # after its time; it may wait for other snapshots of its node, and the copy takes time
 NEED_SECONDS = 86_400  # for which a size that did not fit is trusted; the guest may have deleted data since
 ROWS_MAX = 500
+STATES_WITH_DISKS = ("running", "stopped", "lost")
 
 _RETRY_US = RETRY_SECONDS * 1_000_000
 _NEXT_TIME = "{{now}} + {every} - ({{now}} - {offset}) % {every}"
-_FIRST = _NEXT_TIME.format(every=":every_us", offset=":offset_us")
+FIRST = _NEXT_TIME.format(every=":every_us", offset=":offset_us")
 _NEXT = _NEXT_TIME.format(every="every_us", offset="offset_us")
 _OF_INSTANCES = "FROM snapshot_schedules s JOIN instances i ON i.uuid = s.instance_uuid"
 
 INSERT = Sql(f"""
     INSERT INTO snapshot_schedules (instance_uuid, every_us, offset_us, keep, due_at, attempt_at)
-    VALUES (:uuid, :every_us, :offset_us, :keep, {_FIRST}, {_FIRST})
+    VALUES (:uuid, :every_us, :offset_us, :keep, {FIRST}, {FIRST})
     {{or_update}} keep = :keep
 """)
 DELETE = Sql("DELETE FROM snapshot_schedules WHERE instance_uuid IN :uuids [AND every_us <> :every_us]")
-KEEP = Sql("SELECT keep FROM snapshot_schedules WHERE instance_uuid = :uuid")
+DELETE_OF_POLICY = Sql("DELETE FROM snapshot_schedules WHERE instance_uuid = :uuid AND policy IS NOT NULL")
+END_ROTATION_OF_POLICY = Sql("""
+    UPDATE disk_snapshots SET rotating = 0 WHERE instance_uuid = :uuid AND rotating = 1 AND EXISTS (
+        SELECT 1 FROM snapshot_schedules WHERE instance_uuid = :uuid AND policy IS NOT NULL AND keep > :keep)
+""")
+# The row of a policy can be a minute behind, and nothing must be deleted by an outdated number.
+KEEP = Sql(f"""
+    SELECT CASE WHEN s.policy IS NULL THEN s.keep WHEN s.policy = p.scope AND {IS_UNDER_POLICY} THEN p.keep END
+    FROM snapshot_schedules s LEFT JOIN instances i ON i.uuid = s.instance_uuid {JOIN_POLICY}
+    WHERE s.instance_uuid = :uuid
+""")
 NOTE_ATTEMPT = Sql(f"""
     UPDATE snapshot_schedules
     SET attempt_at = {{now}} + CASE WHEN every_us < {_RETRY_US} THEN every_us ELSE {_RETRY_US} END
@@ -45,10 +57,16 @@ NEED = Sql(f"""
     WHERE instance_uuid = :uuid AND needed_at > {{now}} - {NEED_SECONDS * 1_000_000}
 """)
 FORGET_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = 0 WHERE instance_uuid = :uuid")
-# Only the longest wait of each node is needed: a node gets one scheduled snapshot at a time.
+# In a window, the guest that has been unsaved longest goes first. A retry goes to the end, or a guest whose copy always
+# fails would take the whole night. A schedule without a window overtakes them all before it is overdue.
+_RANK = f"""CASE WHEN s.attempt_at <= s.opens_at THEN s.saved_at
+    WHEN s.opens_at IS NULL AND s.attempt_at < {{now}} - {OVERDUE_SECONDS * 1_000_000 // 2} THEN -1
+    ELSE s.attempt_at END"""
+# Only the first of each node is needed: a node gets one scheduled snapshot at a time.
 DUE = Sql(f"""
     SELECT uuid FROM (
-        SELECT i.uuid, s.attempt_at, ROW_NUMBER() OVER (PARTITION BY i.node_id ORDER BY s.attempt_at) AS turn
+        SELECT i.uuid, s.attempt_at, {_RANK} AS place,
+            ROW_NUMBER() OVER (PARTITION BY i.node_id ORDER BY {_RANK}, s.attempt_at) AS turn
         {_OF_INSTANCES} JOIN nodes n ON n.id = i.node_id
         WHERE s.attempt_at <= {{now}} AND i.state IN ('running', 'stopped')
             AND n.state = 'active' AND n.scheduling <> 'draining'
@@ -58,25 +76,25 @@ DUE = Sql(f"""
             AND NOT EXISTS (
                 SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
                     AND o.kind <> 'clean')
-    ) waiting WHERE turn = 1 ORDER BY attempt_at LIMIT :limit
+    ) waiting WHERE turn = 1 ORDER BY place, attempt_at LIMIT :limit
 """)
-_HAS_DISKS = "i.state IN ('running', 'stopped', 'lost')"
-_IS_LATE = f"s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}"
+HAS_DISKS = f"i.state IN {STATES_WITH_DISKS}"
+IS_LATE = f"s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}"
 OVERDUE = Sql(f"""
-    SELECT i.namespace, SUM({_IS_LATE}) AS instances {_OF_INSTANCES} WHERE {_HAS_DISKS} GROUP BY i.namespace
+    SELECT i.namespace, SUM({IS_LATE}) AS instances {_OF_INSTANCES} WHERE {HAS_DISKS} GROUP BY i.namespace
 """)
 # DISTINCT makes MariaDB find the late schedules first. Otherwise it reads the wide row of each instance.
-# Only `attempt_at` has an index, and the next attempt of a late schedule is at most one retry away.
 MOST_OVERDUE = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, late.due_at, COUNT(*) OVER () AS total
-    FROM (
-        SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s
-        WHERE s.attempt_at <= {{now}} + {_RETRY_US} AND {_IS_LATE}
-    ) late JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
-    WHERE {_HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
+    FROM (SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s WHERE {IS_LATE}) late
+    JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
+    WHERE {HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
 """)
 # No attempt is planned more than one interval ahead, unless the clock has stepped back since.
-AHEAD = Sql(f"SELECT instance_uuid FROM snapshot_schedules WHERE attempt_at > {{now}} + every_us LIMIT {ROWS_MAX}")
+AHEAD = Sql(f"""
+    SELECT instance_uuid FROM snapshot_schedules
+    WHERE attempt_at > {{now}} + every_us AND opens_at IS NULL LIMIT {ROWS_MAX}
+""")
 PLAN_ANEW = Sql(f"""
     UPDATE snapshot_schedules SET due_at = {{least}}(due_at, {_NEXT}), attempt_at = {_NEXT}
     WHERE instance_uuid IN :uuids
@@ -95,17 +113,27 @@ class LateInstance:
     due_at_us: int
 
 
+def offset_us(uuid: str, every_us: int) -> int:
+    return int.from_bytes(hashlib.sha256(uuid.encode()).digest()) % every_us
+
+
 def insert(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
     every_us = every_seconds * 1_000_000
-    offset_us = int.from_bytes(hashlib.sha256(uuid.encode()).digest()) % every_us
-    INSERT.into(target, uuid=uuid, every_us=every_us, offset_us=offset_us, keep=keep or KEEP_DEFAULT)
+    INSERT.into(target, uuid=uuid, every_us=every_us, offset_us=offset_us(uuid, every_us), keep=keep or KEEP_DEFAULT)
 
 
 def change(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
     """An interval of 0 ends the schedule. The next time stays unless the interval changes."""
+    leave_policy(target, uuid, keep or KEEP_DEFAULT)
     DELETE.into(target, uuids=[uuid], every_us=every_seconds * 1_000_000)
     if every_seconds:
         insert(target, uuid, every_seconds, keep)
+
+
+def leave_policy(target: Connection | Batch, uuid: str, keep: int = 0) -> None:
+    """End the schedule that a policy has given. Its snapshots rotate on only if their next schedule keeps as many."""
+    END_ROTATION_OF_POLICY.into(target, uuid=uuid, keep=keep)
+    DELETE_OF_POLICY.into(target, uuid=uuid)
 
 
 def keep(source: Source, uuid: str) -> int | None:

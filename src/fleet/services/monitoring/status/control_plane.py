@@ -117,8 +117,8 @@ def backups(db: Database, attention: Attention) -> Check:
     unsettled = _unsettled_after_backup(db)
     if last is None:
         problems = [*unsettled, Problem("the ledger has no backup", next_step)]
-        return Check(subject="backups", summary="none yet", problems=problems)
-    summary = f"the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
+        return Check(subject="backups", summary="of the ledger: none yet", problems=problems)
+    summary = f"of the ledger: the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
     problems = [Problem("the next is overdue", next_step)] if attention.seconds_without_backup else []
     return Check(subject="backups", summary=summary, problems=[*unsettled, *problems])
 

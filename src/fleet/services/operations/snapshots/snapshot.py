@@ -55,6 +55,7 @@ from fleet.services.operations.engine.guest_facts import firmware_of
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, settled_sizes, submit
 from fleet.services.operations.obstacles import When, unconfirmed_problem
+from fleet.services.operations.snapshots import snapshot_policy
 from fleet.telemetry import get_logger, logged_errors
 
 DEADLINE_SECONDS: Final = 3600
@@ -218,6 +219,8 @@ def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob 
         return operation.end(interruption.state, interruption.reason)
     if leased.attempts > leased.attempts_max:
         return operation.end(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
+    if snapshot.scheduled and snapshot_policy.is_outside_window(operation.db, leased.instance_uuid):
+        return operation.end(OperationState.CANCELLED, snapshot_policy.WINDOW_CLOSED)
     if operation.is_blocked():
         return operation.wait_while(operation.is_blocked)
     instance = operation.instance()

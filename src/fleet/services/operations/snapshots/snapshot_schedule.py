@@ -12,6 +12,7 @@ from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.operation import OperationView
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
+from fleet.services.operations.snapshots import snapshot_policy
 from fleet.services.operations.snapshots.snapshot import queue_snapshot
 
 POLL_SECONDS: Final = 5.0
@@ -22,7 +23,11 @@ def start_due(ctx: Context) -> None:
     db = ctx.database
     snapshot_schedules.forget_ended(db)
     snapshot_schedules.follow_clock(db)
-    for uuid in snapshot_schedules.due(db, STARTED_MAX):
+    due = snapshot_schedules.due(db, STARTED_MAX)
+    outdated = snapshot_policy.follow(db, due)  # such as by the end of a window; if still due, they come again
+    for uuid in due:
+        if uuid in outdated:
+            continue
         try:
             queue_snapshot(ctx, uuid, scheduled=True)
         except (Conflict, NotFound, RateLimited) as error:

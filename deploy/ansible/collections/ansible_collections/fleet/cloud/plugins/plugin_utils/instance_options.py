@@ -66,7 +66,7 @@ def changeable(instance: Instance) -> dict[str, Any]:
         "protected": instance.protected,
         **{name: instance.raw.get(name) for name in SETTINGS},
         "shutdown_seconds": instance.shutdown_seconds or SHUTDOWN_SECONDS_DEFAULT,  # compat(0.3.0): its API has none
-        "snapshot_policy": instance.snapshot_policy,  # compat(0.4.0): likewise
+        "snapshot_policy": instance.snapshot_policy or "on",  # compat(0.4.0): likewise
     }
 
 

@@ -1,0 +1,162 @@
+"""Snapshot policies, and which guests they cover."""
+
+from typing import Annotated, Final
+
+from fastapi import Query
+from pydantic import AfterValidator, Field
+from starlette.responses import Response
+
+from fleet.api.dependencies import CallerDep, ContextDep
+from fleet.api.paging import Page, Paging, PagingQuery
+from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
+from fleet.api.routing import make_router
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
+from fleet.model.body_problems import StrictModel
+from fleet.model.daily_window import DailyWindow, checked_zone
+from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
+from fleet.model.errors import NotFound
+from fleet.model.json_schemas import without_defaults
+from fleet.model.request import Name
+from fleet.model.snapshot_coverage import Cover, Coverage
+from fleet.model.snapshot_policy import CLUSTER, SnapshotPolicy
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+
+router = make_router("snapshots")
+_OWNER: Final = "default: the cluster for the admin, and a tenant's own namespace"
+Owner = Annotated[Name | None, Query(description=_OWNER)]
+
+
+def _window(text: str) -> str:
+    DailyWindow.parse(text)
+    return text
+
+
+class SnapshotPolicyBody(StrictModel, json_schema_extra=without_defaults):
+    """A field that is left out keeps its value."""
+
+    every_seconds: int = Field(0, ge=EVERY_SECONDS_MIN, le=EVERY_SECONDS_MAX, description="Required for a new policy")
+    keep: int = Field(0, ge=1, le=KEEP_MAX, description=f"Snapshots of each instance; at first {KEEP_DEFAULT}")
+    window: Annotated[str, AfterValidator(_window)] | None = Field(
+        None, description="When copies may begin, such as `01:00-05:00`; null: at any time"
+    )
+    zone: Annotated[str, Field(max_length=64), AfterValidator(checked_zone)] = Field(
+        "", description="The window's time zone, such as `Europe/Berlin`; at first `UTC`"
+    )
+
+
+class SnapshotPolicyAnswer(ResponseModel):
+    namespace: str | None = Field(description="null: it is the cluster's")
+    every_seconds: int
+    keep: int
+    window: NullIfEmpty = Field(description="null: copies begin at any time")
+    zone: str
+    opens_at: Timestamp | None = Field(description="This and the next are of the present window, or else the next")
+    closes_at: Timestamp | None
+
+
+class CoverageSearch(Paging):
+    namespace: Name | None = None
+
+
+class LastGoodSnapshot(ResponseModel):
+    uuid: str
+    name: str
+    taken_at: Timestamp | None
+
+
+class GuestCoverageAnswer(ResponseModel):
+    uuid: str
+    name: str
+    namespace: str
+    coverage: Coverage = Field(description="`waiting`: it has no good snapshot yet")
+    cover: Cover = Field(description="What takes its snapshots, or why nothing does")
+    last_good: LastGoodSnapshot | None
+
+
+def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str:
+    return CLUSTER if namespace is None and caller.is_admin else namespaces.target(ctx.database, caller, namespace)
+
+
+def _answer(policy: SnapshotPolicy, now: int) -> SnapshotPolicyAnswer:
+    window = policy.daily_window
+    if window is None:
+        return SnapshotPolicyAnswer.of(policy, opens_at=None, closes_at=None)
+    opening = window.first_from(now)
+    return SnapshotPolicyAnswer.of(policy, opens_at=opening.opens_at_us, closes_at=opening.closes_at_us)
+
+
+def _missing(scope: str, problem: str) -> NotFound:
+    owner = "the cluster" if scope == CLUSTER else f"namespace {scope}"
+    return NotFound(f"{owner} {problem}", missing="snapshot_policy")
+
+
+@router.get("/snapshot-policies", operation_id="snapshot_policy_list")
+@reads_only
+def list_policies(ctx: ContextDep, caller: CallerDep, query: PagingQuery) -> Page[SnapshotPolicyAnswer]:
+    """List the snapshot policies, the cluster's first. A tenant sees that and its own."""
+    after = CLUSTER if query.cursor == CLUSTER else query.last_name()
+    found = snapshot_policies.listing(ctx.database, caller.scope, query.limit + 1, after)
+    now = now_us(ctx.database)
+    return query.page(found, lambda policy: _answer(policy, now), lambda policy: policy.scope)
+
+
+@router.get("/snapshot-policy", operation_id="snapshot_policy_show", responses=errors(404))
+@reads_only
+def show_policy(ctx: ContextDep, caller: CallerDep, namespace: Owner = None) -> SnapshotPolicyAnswer:
+    """Show the snapshot policy that applies: a namespace's own, or else the cluster's."""
+    db = ctx.database
+    scope = _scope(ctx, caller, namespace)
+    policy = snapshot_policies.get(db, scope) or snapshot_policies.get(db, CLUSTER)
+    if policy is None:
+        raise _missing(scope, "has no snapshot policy")
+    return _answer(policy, now_us(db))
+
+
+@router.patch("/snapshot-policy", operation_id="snapshot_policy_set", responses=errors(404))
+def set_policy(
+    ctx: ContextDep, caller: CallerDep, body: SnapshotPolicyBody, namespace: Owner = None
+) -> SnapshotPolicyAnswer:
+    """Set or change a snapshot policy. It covers all instances without a schedule of their own, also future ones."""
+    changes = body.model_dump(exclude_unset=True)
+    if "window" in changes:
+        changes["window"] = body.window or ""
+    policy = snapshot_policies.change(ctx.database, _scope(ctx, caller, namespace), changes, by=caller.by)
+    return _answer(policy, now_us(ctx.database))
+
+
+@router.delete(
+    "/snapshot-policy",
+    operation_id="snapshot_policy_unset",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404),
+)
+def unset_policy(ctx: ContextDep, caller: CallerDep, namespace: Owner = None) -> None:
+    """Remove a snapshot policy. Its snapshots stay until they are deleted."""
+    scope = _scope(ctx, caller, namespace)
+    if snapshot_policies.get(ctx.database, scope) is None:
+        raise _missing(scope, "has no snapshot policy of its own")
+    snapshot_policies.remove(ctx.database, scope, by=caller.by)
+
+
+@router.get("/snapshot-coverage", operation_id="snapshot_coverage", responses=errors(404))
+@reads_only
+def list_coverage(
+    ctx: ContextDep, caller: CallerDep, query: Annotated[CoverageSearch, Query()]
+) -> Page[GuestCoverageAnswer]:
+    """List each guest with its last good snapshot: the uncovered first, then those that have been unsaved longest."""
+    db = ctx.database
+    namespace = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
+    skipped = query.number() or 0
+    guests = coverage.listing(db, namespace, query.limit + 1, skipped)
+    last_good = disk_snapshots.last_good(db, [guest.uuid for guest in guests])
+    return query.page(
+        guests,
+        lambda guest: GuestCoverageAnswer.of(guest, last_good=last_good.get(guest.uuid)),
+        lambda _last: str(skipped + query.limit),
+    )

@@ -1,0 +1,111 @@
+"""`fleet snapshot policy` and `fleet snapshot coverage`."""
+
+from collections.abc import Mapping
+from typing import Annotated, Any, Final
+
+from typer import Option
+
+from fleet.cli.durations import duration_option
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import Misused
+from fleet.cli.output import note
+from fleet.cli.session import CliContext
+from fleet.client.routes import without_none
+from fleet.model.snapshot_coverage import Cover
+from fleet.model.timestamps import format_duration
+
+app = CommandGroup()
+ANY_TIME: Final = "any"
+COLUMNS: Final = ("namespace", "every_seconds", "keep", "window", "zone")
+HUMAN_COLUMNS: Final = ("for", "every", "keep", "window", "zone")
+COVERAGE_COLUMNS: Final = ("name", "namespace", "coverage", "cover", "last_good", "taken_at")
+Owner = Annotated[str | None, Option(help="Default: the cluster for the admin, and a tenant's own namespace")]
+
+
+@app.command("set")
+def set_policy(
+    cli: CliContext,
+    *,
+    namespace: Owner = None,
+    every: Annotated[int | None, duration_option("Take a snapshot of each instance this often, such as 24h")] = None,
+    keep: Annotated[int | None, Option(min=1, help="Keep this many of each instance; at first 7")] = None,
+    window: Annotated[
+        str | None, Option(metavar="FROM-TO", help=f"When copies may begin, such as 01:00-05:00; or `{ANY_TIME}`")
+    ] = None,
+    zone: Annotated[str | None, Option(help="The window's time zone, such as Europe/Berlin; at first UTC")] = None,
+) -> None:
+    """Take snapshots of all instances without a schedule of their own, also future ones.
+
+    An option that is left out keeps its value.
+    """
+    body = without_none(every_seconds=every, keep=keep, window=window, zone=zone)
+    if not body:
+        raise Misused("missing: something to set", "for example --every 24h --keep 7 --window 01:00-05:00")
+    if window == ANY_TIME:
+        body["window"] = None
+    _show(cli, cli.api.request("PATCH", "/snapshot-policy", body, query={"namespace": namespace}))
+
+
+@app.command()
+def show(cli: CliContext, namespace: Owner = None) -> None:
+    """Show the policy that applies: a namespace's own, or else the cluster's."""
+    _show(cli, cli.api.get("/snapshot-policy", namespace=namespace))
+
+
+@app.command("list")
+def list_policies(cli: CliContext) -> None:
+    """List the policies of the cluster and of namespaces."""
+    policies = cli.api.get_all("/snapshot-policies")
+    if cli.output.is_human:
+        cli.output.listing([_in_words(policy) for policy in policies], HUMAN_COLUMNS, title="snapshot policies")
+    else:
+        cli.output.listing(policies, COLUMNS)
+
+
+@app.command()
+def unset(cli: CliContext, namespace: Owner = None) -> None:
+    """Remove a policy. Its snapshots stay until you delete them."""
+    policy = cli.api.get("/snapshot-policy", namespace=namespace)
+    cli.api.request("DELETE", "/snapshot-policy", query={"namespace": namespace})
+    if cli.output.is_human:
+        cli.output.text(f"the snapshot policy of {_owner(policy)} is removed; its snapshots stay until you delete them")
+    else:
+        cli.output.record(policy)
+
+
+def coverage(
+    cli: CliContext,
+    namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
+    limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
+) -> None:
+    """List each guest with its last good snapshot, the uncovered ones first."""
+    guests = cli.api.get_all("/snapshot-coverage", limit=limit, namespace=namespace)
+    rows = guests if cli.output.is_json else [_coverage_row(guest) for guest in guests]
+    cli.output.listing(rows, COVERAGE_COLUMNS, title="guests")
+    if cli.output.is_human and any(guest["cover"] == Cover.NO_POLICY for guest in guests):
+        note("to cover the guests without a policy: fleet snapshot policy set --every 24h --keep 7")
+
+
+def _coverage_row(guest: Mapping[str, Any]) -> dict[str, Any]:
+    last_good = guest["last_good"] or {}
+    return {**guest, "last_good": last_good.get("name"), "taken_at": last_good.get("taken_at")}
+
+
+def _owner(policy: Mapping[str, Any]) -> str:
+    return f"namespace {policy['namespace']}" if policy["namespace"] else "the cluster"
+
+
+def _in_words(policy: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "for": _owner(policy),
+        "every": format_duration(policy["every_seconds"]),
+        "keep": policy["keep"],
+        "window": policy["window"] or "any time",
+        "zone": policy["zone"],
+    }
+
+
+def _show(cli: CliContext, policy: Mapping[str, Any]) -> None:
+    if cli.output.is_human:
+        policy = _in_words(policy) | without_none(opens_at=policy["opens_at"], closes_at=policy["closes_at"])
+    cli.output.record(policy)

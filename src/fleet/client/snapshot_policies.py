@@ -1,0 +1,40 @@
+"""`client.snapshot_policies`. Without `namespace`, the admin means the cluster, and a tenant its own namespace."""
+
+import builtins
+from typing import TypedDict, Unpack
+
+from fleet.client.records import GuestCoverage, SnapshotPolicy
+from fleet.client.session import Session
+
+
+class PolicyFields(TypedDict, total=False):
+    every_seconds: int
+    keep: int
+    window: str | None
+    zone: str
+
+
+class SnapshotPolicies:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def set(self, *, namespace: str | None = None, **fields: Unpack[PolicyFields]) -> SnapshotPolicy:
+        """Set or change a policy. A field that is left out keeps its value; `window=None` allows any time."""
+        answer = self._session.request("PATCH", "/snapshot-policy", dict(fields), query={"namespace": namespace})
+        return SnapshotPolicy.of(answer)
+
+    def get(self, *, namespace: str | None = None) -> SnapshotPolicy:
+        """Return the policy that applies: the namespace's own, or else the cluster's."""
+        return SnapshotPolicy.of(self._session.get("/snapshot-policy", namespace=namespace))
+
+    def unset(self, *, namespace: str | None = None) -> None:
+        """Remove a policy. Its snapshots stay until they are deleted."""
+        self._session.request("DELETE", "/snapshot-policy", query={"namespace": namespace})
+
+    def list(self) -> builtins.list[SnapshotPolicy]:
+        return [SnapshotPolicy.of(document) for document in self._session.iterate("/snapshot-policies")]
+
+    def coverage(self, *, namespace: str | None = None, limit: int | None = None) -> builtins.list[GuestCoverage]:
+        """List each guest with its last good snapshot, the uncovered ones first."""
+        found = self._session.iterate("/snapshot-coverage", namespace=namespace, limit=limit)
+        return [GuestCoverage.of(document) for document in found]

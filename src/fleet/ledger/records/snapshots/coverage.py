@@ -1,0 +1,47 @@
+"""Which guests have scheduled snapshots, and how old their last good one is."""
+
+from dataclasses import dataclass
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
+from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS, IS_LATE
+from fleet.model.snapshot_coverage import Cover, Coverage
+
+_GUESTS = f"""
+    SELECT i.uuid, i.name, i.namespace, {COVER} AS cover,
+        EXISTS (SELECT 1 FROM snapshot_schedules s WHERE s.instance_uuid = i.uuid AND {IS_LATE}) AS is_late,
+        (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
+            ORDER BY s.created_at DESC LIMIT 1) AS saved_at
+    FROM instances i {JOIN_POLICY} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL} [AND i.namespace = :namespace]
+"""
+_COVERAGE = f"""CASE WHEN cover = '{Cover.NO_DISK}' THEN '{Coverage.NO_DISK}'
+    WHEN cover IN ('{Cover.NO_POLICY}', '{Cover.POLICY_OFF}', '{Cover.ADOPTED}') THEN '{Coverage.UNCOVERED}'
+    WHEN is_late THEN '{Coverage.OVERDUE}'
+    WHEN saved_at IS NULL THEN '{Coverage.WAITING}' ELSE '{Coverage.COVERED}' END"""
+_RANKS = " ".join(f"WHEN '{coverage}' THEN {rank}" for rank, coverage in enumerate(Coverage))
+LIST = Sql(f"""
+    SELECT uuid, name, namespace, cover, {_COVERAGE} AS coverage FROM ({_GUESTS}) guests
+    ORDER BY CASE {_COVERAGE} {_RANKS} END, saved_at, namespace, name, uuid LIMIT :limit OFFSET :skipped
+""")
+COUNT = Sql(f"SELECT {_COVERAGE} AS coverage, COUNT(*) AS guests FROM ({_GUESTS}) guests GROUP BY 1")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuestCoverage:
+    uuid: str
+    name: str
+    namespace: str
+    cover: Cover
+    coverage: Coverage
+
+
+def listing(db: Database, namespace: str | None, limit: int, skipped: int = 0) -> list[GuestCoverage]:
+    """The worst come first, and among equals the guest that has been unsaved longest."""
+    return LIST.load(GuestCoverage, db, namespace=namespace, limit=limit, skipped=skipped)
+
+
+def counts(db: Database, namespace: str | None = None) -> dict[Coverage, int]:
+    found = {row["coverage"]: int(row["guests"]) for row in COUNT.all(db, namespace=namespace)}
+    return {coverage: found.get(coverage, 0) for coverage in Coverage}

@@ -1,0 +1,149 @@
+"""The rows of `snapshot_schedules` that stand for a policy. The leading reconciler derives them, and so repairs them.
+
+| column          | in such a row                                                                           |
+|-----------------|-----------------------------------------------------------------------------------------|
+| `policy`        | the policy's scope                                                                      |
+| `policy_window` | its window and zone. If it has none, the row follows the rules of an own schedule.      |
+| `covered_at`    | since when a window without a copy counts as missed                                     |
+| `saved_at`      | the time of the instance's last good snapshot, or 0                                     |
+| `opens_at`      | from when a copy may begin in the present or next window. A later `attempt_at`: a retry |
+| `due_at`        | the end of the first window that is owed a copy                                         |
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, dataclass
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Batch, Record, Sql, from_row, newest_of_states
+from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, LEAVE_ROTATION
+from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_POLICY
+from fleet.model.snapshot_coverage import Cover
+from fleet.model.snapshot_policy import SnapshotPolicy
+
+IN_USE = Sql("""
+    SELECT EXISTS (SELECT 1 FROM snapshot_policies)
+        OR EXISTS (SELECT 1 FROM snapshot_schedules WHERE policy IS NOT NULL)
+""")
+PAGE = newest_of_states(
+    """SELECT created_at AS at, uuid FROM instances FORCE INDEX (ix_instances_state_created_at)
+    WHERE state = '#' [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
+    ORDER BY created_at DESC, uuid DESC LIMIT :limit""",
+    snapshot_schedules.STATES_WITH_DISKS,
+)
+# A snapshot's own time never goes back, so after a clock that was ahead only its operation has the true one.
+READ = Sql(f"""
+    SELECT i.uuid, {COVER} AS cover, {COLUMNS},
+        JSON_EXTRACT(i.request, '$.snapshot_every_seconds') AS own_every_seconds,
+        JSON_EXTRACT(i.request, '$.snapshot_keep') AS own_keep,
+        r.policy, r.policy_window, r.every_us, r.keep AS row_keep, r.covered_at, r.saved_at, r.opens_at, r.due_at,
+        (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
+            ORDER BY s.created_at DESC LIMIT 1) AS last_good_at,
+        (SELECT COALESCE((SELECT o.created_at FROM operations o WHERE o.uuid = s.operation_uuid), s.created_at)
+            FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND s.scheduled = 1 AND {IS_GOOD}
+            ORDER BY s.created_at DESC LIMIT 1) AS last_scheduled_at
+    FROM instances i {{by_primary_key}} {JOIN_POLICY} LEFT JOIN snapshot_schedules r ON r.instance_uuid = i.uuid
+    WHERE i.uuid IN :uuids
+""")
+# The instance may have got a schedule of its own since it was read. Neither statement touches that.
+INSERT = Sql(f"""
+    INSERT {{ignore}} INTO snapshot_schedules (instance_uuid, every_us, offset_us, keep, due_at, attempt_at, policy)
+    VALUES (:uuid, :every_us, :offset_us, :keep, {snapshot_schedules.FIRST}, {snapshot_schedules.FIRST}, :policy)
+""")
+UPDATE = Sql("""
+    UPDATE snapshot_schedules SET policy = :policy, policy_window = :policy_window, keep = :keep,
+        covered_at = :covered_at_us, saved_at = :saved_at_us, opens_at = :opens_at_us,
+        attempt_at = COALESCE(:opens_at_us, attempt_at), due_at = COALESCE(:due_at_us, due_at)
+    WHERE instance_uuid = :uuid AND policy IS NOT NULL
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PolicySchedule:
+    policy: str
+    policy_window: str
+    every_us: int
+    keep: int
+    covered_at_us: int
+    saved_at_us: int
+    opens_at_us: int | None  # this and the next: None without a window
+    due_at_us: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Guest:
+    uuid: str
+    policy: SnapshotPolicy | None  # that covers it
+    schedule: PolicySchedule | None
+    own_every_seconds: int
+    own_keep: int
+    last_good_at_us: int | None
+    last_scheduled_at_us: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    guest: Guest
+    wanted: PolicySchedule | None
+    starts_anew: bool = False
+    ends_rotation: bool = False  # of the snapshots that it has now
+
+
+def is_in_use(db: Database) -> bool:
+    return bool(IN_USE.scalar(db))
+
+
+def page(db: Database, before: tuple[int, str] | None, limit: int) -> list[tuple[int, str]]:
+    """Return the creation time and the uuid of instances that have disks, newest first."""
+    at, uuid = before or (None, None)
+    return [(row["at"], row["uuid"]) for row in PAGE.all(db, at=at, uuid=uuid, limit=limit)]
+
+
+def read(db: Database, uuids: Collection[str]) -> list[Guest]:
+    return [_guest(row) for row in READ.all(db, uuids=uuids)]
+
+
+def write(db: Database, changes: Sequence[Change]) -> None:
+    def work(conn: Connection) -> None:
+        batch = Batch(conn)
+        for change in changes:
+            _add(batch, change)
+        batch.send()
+
+    db.unit(work)
+
+
+def _add(batch: Batch, change: Change) -> None:
+    guest = change.guest
+    wanted = change.wanted
+    if wanted is None:
+        if guest.own_every_seconds:  # compat(0.4.0): its API leaves the policy's row if the interval is the same
+            snapshot_schedules.change(batch, guest.uuid, guest.own_every_seconds, guest.own_keep)
+        else:
+            snapshot_schedules.leave_policy(batch, guest.uuid)
+        return
+    if change.ends_rotation:
+        LEAVE_ROTATION.into(batch, instance=guest.uuid)
+    values = asdict(wanted) | {"uuid": guest.uuid}
+    if change.starts_anew:
+        snapshot_schedules.DELETE_OF_POLICY.into(batch, uuid=guest.uuid)
+        INSERT.into(batch, values, offset_us=snapshot_schedules.offset_us(guest.uuid, wanted.every_us))
+    UPDATE.into(batch, values)
+
+
+def _guest(row: Record) -> Guest:
+    schedule = None
+    if row["policy"] is not None:
+        due_at_us = None if row["opens_at"] is None else row["due_at"]
+        schedule = from_row(PolicySchedule, row, every_us=row["every_us"], keep=row["row_keep"], due_at_us=due_at_us)
+    is_covered = row["cover"] in {Cover.CLUSTER_POLICY, Cover.NAMESPACE_POLICY}
+    return from_row(
+        Guest,
+        row,
+        policy=from_row(SnapshotPolicy, row) if is_covered else None,
+        schedule=schedule,
+        own_every_seconds=int(row["own_every_seconds"] or 0),
+        own_keep=int(row["own_keep"] or 0),
+    )

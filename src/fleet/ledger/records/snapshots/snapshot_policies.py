@@ -1,0 +1,112 @@
+"""The snapshot policies of the cluster and of namespaces. `policy_schedules.py` applies them to the instances."""
+
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Source, Sql, from_row
+from fleet.ledger.records import events
+from fleet.ledger.records.access import namespaces
+from fleet.model.errors import NoSuch
+from fleet.model.snapshot_coverage import Cover
+from fleet.model.snapshot_policy import CLUSTER, SnapshotPolicy
+from fleet.names import SYSTEM
+
+SET: Final = "snapshot policy set"
+REMOVED: Final = "snapshot policy removed"
+
+# These three are parts of statements about an instance `i`. `p` is the policy of its namespace, or else the cluster's.
+JOIN_POLICY: Final = f"""LEFT JOIN snapshot_policies own ON own.scope = i.namespace
+    LEFT JOIN snapshot_policies p ON p.scope = COALESCE(own.scope, '{CLUSTER}')"""
+IS_EXTERNAL: Final = "JSON_EXTRACT(i.request, '$.external') IS NOT NULL"
+COVER: Final = f"""CASE WHEN i.origin = 'adopted' THEN '{Cover.ADOPTED}'
+    WHEN i.disk_gb = 0 OR {IS_EXTERNAL} THEN '{Cover.NO_DISK}'
+    WHEN JSON_EXTRACT(i.request, '$.snapshot_every_seconds') IS NOT NULL THEN '{Cover.SCHEDULE}'
+    WHEN JSON_EXTRACT(i.request, '$.snapshot_policy') IS NOT NULL THEN '{Cover.POLICY_OFF}'
+    WHEN p.scope IS NULL THEN '{Cover.NO_POLICY}'
+    WHEN p.scope = '{CLUSTER}' THEN '{Cover.CLUSTER_POLICY}' ELSE '{Cover.NAMESPACE_POLICY}' END"""
+IS_UNDER_POLICY: Final = f"{COVER} IN ('{Cover.CLUSTER_POLICY}', '{Cover.NAMESPACE_POLICY}')"
+
+COLUMNS: Final = "p.scope, p.every_seconds, p.keep, p.daily_window AS `window`, p.zone"
+GET = Sql(f"SELECT {COLUMNS} FROM snapshot_policies p WHERE scope = :scope")
+LIST = Sql(f"""
+    SELECT {COLUMNS} FROM snapshot_policies p WHERE scope > :after [AND (scope = :namespace OR scope = '{CLUSTER}')]
+    ORDER BY scope LIMIT :limit
+""")
+OF_INSTANCE = Sql(f"SELECT {COLUMNS} FROM instances i {JOIN_POLICY} WHERE i.uuid = :uuid AND {IS_UNDER_POLICY}")
+WRITE = Sql("""
+    INSERT INTO snapshot_policies (scope, every_seconds, keep, daily_window, zone)
+    VALUES (:scope, :every_seconds, :keep, :window, :zone)
+    {or_update} every_seconds = :every_seconds, keep = :keep, daily_window = :window, zone = :zone
+""")
+DELETE = Sql("DELETE FROM snapshot_policies WHERE scope = :scope")
+END_ROTATIONS = Sql("""
+    UPDATE disk_snapshots SET rotating = 0
+    WHERE rotating = 1 AND instance_uuid IN (SELECT instance_uuid FROM snapshot_schedules WHERE policy = :scope)
+""")
+DELETE_SCHEDULES = Sql("DELETE FROM snapshot_schedules WHERE policy = :scope")
+
+
+def get(source: Source, scope: str) -> SnapshotPolicy | None:
+    return next(iter(GET.load(SnapshotPolicy, source, scope=scope)), None)
+
+
+def listing(db: Database, namespace: str | None, limit: int, after: str = "") -> list[SnapshotPolicy]:
+    """The cluster's policy comes first. `namespace` None lists those of all namespaces."""
+    return LIST.load(SnapshotPolicy, db, namespace=namespace, limit=limit, after=after)
+
+
+def of_instance(source: Source, uuid: str) -> SnapshotPolicy | None:
+    row = OF_INSTANCE.first(source, uuid=uuid)
+    return None if row is None else from_row(SnapshotPolicy, row)
+
+
+def change(db: Database, scope: str, changes: Mapping[str, Any], *, by: str) -> SnapshotPolicy:
+    """Create a policy, or change the given values. Raises InvalidRequest."""
+
+    def work(conn: Connection) -> SnapshotPolicy:
+        _lock(conn, scope)
+        before = get(conn, scope)
+        after = replace(before or SnapshotPolicy(scope=scope), **changes)
+        after.check()
+        if after != before:
+            WRITE.run(conn, asdict(after))
+            _record(conn, scope, SET, {"before": before and _values(before), "after": _values(after)}, by)
+        return after
+
+    return db.unit(work)
+
+
+def remove(db: Database, scope: str, *, by: str) -> None:
+    """Its snapshots leave the rotation, so that no other policy deletes them."""
+
+    def work(conn: Connection) -> None:
+        _lock(conn, scope)
+        before = get(conn, scope)
+        if before is not None:
+            DELETE.run(conn, scope=scope)
+            END_ROTATIONS.run(conn, scope=scope)
+            DELETE_SCHEDULES.run(conn, scope=scope)
+            _record(conn, scope, REMOVED, {"before": _values(before)}, by)
+
+    db.unit(work)
+
+
+def _lock(conn: Connection, scope: str) -> None:
+    """A policy that does not exist yet has no row to lock. The admin's namespace stands for the cluster."""
+    if not namespaces.TOUCH.run(conn, name=SYSTEM if scope == CLUSTER else scope).rowcount:
+        raise NoSuch("namespace")
+
+
+def _values(policy: SnapshotPolicy) -> dict[str, Any]:
+    return {name: value for name, value in asdict(policy).items() if name != "scope"}
+
+
+def _record(conn: Connection, scope: str, message: str, payload: Mapping[str, Any], by: str) -> None:
+    if scope == CLUSTER:
+        events.record(conn, "cluster", "cluster", message, payload, by=by)
+    else:
+        events.record(conn, "namespace", scope, message, payload, by=by)
