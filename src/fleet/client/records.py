@@ -630,9 +630,19 @@ class Condition(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class GuestBackups(Record):
+    summary: str
+    uncovered: int
+    overdue: int
+    waiting: int
+    covered: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Status(Record):
     conditions: list[Condition] | None = None  # compat(0.4.0): None from its API, which does not know them
     unknown: list[str] = field(default_factory=list)
     can_lose_host: bool
     checks: list[StatusCheck]
+    guests: GuestBackups | None = None  # compat(0.4.0): None from its API
     expiring: Expiries

@@ -63,6 +63,11 @@ def test_scenario_responses_match_documented_schemas(
     step("GET", "/auth/namespaces/{namespace}", namespace=ns)
     step("GET", "/auth/namespaces/{namespace}/events", namespace=ns)
     step("GET", "/auth/namespaces/{namespace}/ceilings", namespace=ns)
+    step("PATCH", "/snapshot-policy", {"every_seconds": 86_400, "window": "01:00-05:00"}, query=f"?namespace={ns}")
+    step("GET", "/snapshot-policies")
+    step("GET", "/snapshot-coverage")
+    step("DELETE", "/snapshot-policy", status=204, query=f"?namespace={ns}")
+    step("GET", "/snapshot-policy", status=404)
     shape = {"name": "web", "namespace": ns, "cpus": 1, "memory_mb": 64, "disk_gb": 1, "tags": ["a", "b"]}
     made = step("POST", "/instances", shape, status=201)
     found = step("GET", "/instances/{uuid}", uuid=made["uuid"])
