@@ -161,6 +161,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.RESCUE,
                 Feature.ADDRESSES,
                 Feature.INTERFACES,
+                Feature.IDENTITY,
                 Feature.MIGRATION_LIMITS,
                 Feature.END_GUESTS,
             ),

@@ -79,6 +79,7 @@ class Invariants:
             self._check_single_guests()
         else:
             self._check_against_ledger()
+        self._check_twins()
 
     def _check_restored_ledger(self) -> None:
         """It is behind the hosts, so it need only agree with itself."""
@@ -215,6 +216,17 @@ class Invariants:
             for uuid, guest in node.host.guests.items():
                 if guest.state is DomainState.RUNNING and runs_on.setdefault(uuid, node.name) != node.name:
                     raise Violation("a guest runs twice", f"{guest.spec.name} on {runs_on[uuid]} and {node.name}")
+
+    def _check_twins(self) -> None:
+        """The operator vouches that a removed node is off, so its guests do not count."""
+        bearers: dict[str, str] = {}
+        for node in self._world.nodes.values():
+            for uuid, guest in node.host.guests.items():
+                if guest.state is not DomainState.RUNNING or node.was_removed:
+                    continue
+                for interface in guest.spec.interfaces:
+                    if bearers.setdefault(interface.mac, uuid) != uuid:
+                        raise Violation("two guests run with one MAC address", f"{guest.spec.name} on {node.name}")
 
     def _check_disks(self) -> None:
         """A disk on a dead node or one that was set aside still exists."""

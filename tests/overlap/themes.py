@@ -98,6 +98,11 @@ BUSY_MIGRATIONS = Theme(
     subject={"migrate": 3, "resize": 1, "cancel": 1, "disturb": 1, "kill_worker": 1, "power_off": 0.5, "delete": 0.3},
     weights={"dirty_memory": 3, "finish": 6},
 )
+RECREATES = Theme(
+    subject={"snapshot": 3, "delete": 4, "migrate": 0.7, "power_off": 1, "remove_lost": 1, "disturb": 1, "cancel": 1},
+    weights={"recreate": 15, "back_up": 1, "restore_ledger": 0.5, "rebuild_ledger": 0.5},
+    promptness=(0.3, 0.7, 1),
+)
 _BY_LAST_DIGIT = (
     HARDWARE,
     DATA_DISKS,
@@ -115,6 +120,8 @@ _BY_LAST_DIGIT = (
 def theme_of(seed: int) -> Theme:
     if seed % 80 == 43:
         return RESCUES
+    if seed % 80 == 23:
+        return RECREATES
     if seed % 80 == 3:
         return NETWORKS
     if seed % 40 == 33:

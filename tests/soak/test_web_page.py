@@ -232,6 +232,22 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     assert list(exported.parent.iterdir()) == [exported]
 
 
+def test_deleted_guest_is_recreated(admin: As, page: Page) -> None:
+    create(admin, "web", disk_gb=1, tags={"role": "db"})
+    take_snapshot(admin, "web", "last")
+    page.visit("snapshots/last")
+    page.activate("Recreate")
+    page.sees("still exists")
+    page.press("Escape")
+    admin.delete("/instances/web").raise_for_status()
+    wait_until(lambda: admin.get("/instances/web").status_code == 404, seconds=60, what="the delete")
+
+    act(page, "Recreate", "gets all its settings back", "role")
+
+    wait_for_texts(page, ".title .badge", "running")
+    assert admin.get("/instances/web").json()["tags"] == {"role": "db"}
+
+
 def test_create_with_addresses_and_a_schedule_that_an_update_ends(admin: As, page: Page) -> None:
     page.visit("create")
     page.fill("Name", "db")

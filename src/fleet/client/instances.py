@@ -7,7 +7,17 @@ from typing import Any, Required, TypedDict, Unpack
 from fleet.client import waiting
 from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse, WaitError, WaitFailed
 from fleet.client.events import EventSearch, events_of
-from fleet.client.records import ConsoleText, Event, Explanation, Instance, LoadHistory, Operation, Top, UpdatedInstance
+from fleet.client.records import (
+    ConsoleText,
+    Event,
+    Explanation,
+    Instance,
+    LoadHistory,
+    Operation,
+    RecreatePreview,
+    Top,
+    UpdatedInstance,
+)
 from fleet.client.routes import segment, without_none
 from fleet.client.session import Session
 from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, OnPoll
@@ -99,6 +109,7 @@ class Accepted:
         self.state: str = answer["state"]
         self.operation_id: str | None = answer.get("operation_id")
         self.warnings: list[str] = answer.get("warnings", [])
+        self.not_restored: list[str] = answer.get("not_restored", [])  # only of a recreate
         self.operation: Operation | None = None  # its result, after `wait`
         self._session = session
         self._name = name
@@ -354,6 +365,26 @@ class Instances:
         """Create an instance on the same node from a copy of this one's disks."""
         answer = self._place(f"{instance_path(instance)}/fork", without_none(name=name))
         return Accepted(self._session, answer, name or f"{_name_of(instance)}-fork", DISK_WAIT_SECONDS)
+
+    def recreate(
+        self,
+        snapshot: str,
+        *,
+        namespace: str | None = None,
+        name: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Accepted:
+        """Bring a deleted guest back from a snapshot. The result's `not_restored` lists what it does not get back."""
+        body = without_none(snapshot=snapshot, namespace=namespace, name=name)
+        answer = self._place("/instances/recreate", body, idempotency_key)
+        return Accepted(self._session, answer, answer["name"], DISK_WAIT_SECONDS)
+
+    def preview_recreate(
+        self, snapshot: str, *, namespace: str | None = None, name: str | None = None
+    ) -> RecreatePreview:
+        """Say what `recreate` would do, and change nothing. Raises if the guest exists or may still run."""
+        body = without_none(snapshot=snapshot, namespace=namespace, name=name, dry_run=True)
+        return RecreatePreview.of(self._session.request("POST", "/instances/recreate", body))
 
     def restore(self, instance: InstanceReference, snapshot: str, *, disks: Sequence[str] | None = None) -> Accepted:
         """Replace the disks of a stopped instance with those that a snapshot has, or only `disks`, such as `root`."""

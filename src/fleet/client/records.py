@@ -189,6 +189,13 @@ class Explanation(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class RecreatePreview(Record):
+    name: str
+    not_restored: list[str]
+    placement: Explanation
+
+
+@dataclass(frozen=True, kw_only=True)
 class Network(Record):
     """Without `namespaces`, all can join. Without a `range`, the numbers of addresses are None."""
 

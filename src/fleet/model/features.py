@@ -14,6 +14,7 @@ class Feature(StrEnum):
     FILTER = "filter"  # its libvirt can keep a guest from sending with foreign addresses
     PORTABLE_SEED = "portable_seed"  # writes seeds of version 5, and has the filters that belong to them
     NEW_MACHINE_ID = "new_machine_id"  # writes the seed that gives a clone its own /etc/machine-id
+    IDENTITY = "identity"  # gives a recreated guest the MAC addresses and the cloud-init id of its original
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     INCREMENTS = "increments"  # installs a disk that is stored as a chain of increments

@@ -62,14 +62,16 @@ def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
     """Return the interfaces of a stored request, from version 2 on. One without networks has one interface."""
     interfaces = []
     by_network = request.get("interfaces", {})
+    identity = request.get("identity", {})
     for index, network in enumerate(request.get("networks") or [""]):
         fixed = request.get("fixed_addresses", {}).get(network, {})
         settings = by_network.get(network, {})
         automatic = settings.get("automatic", {})
         slot = settings.get("slot", index)
         gateways = (*automatic.get("gateways", ()), *fixed.get("gateways", ()))
+        chosen_mac = identity.get("macs", {}).get(str(slot)) or derived_mac(identity.get("uuid", uuid), slot)
         interface = Interface(
-            mac=fixed.get("mac") or bytes([MAC_PREFIX, *_digest(uuid, slot)[:5]]).hex(":"),
+            mac=fixed.get("mac") or chosen_mac,
             addresses=(*automatic.get("addresses", ()), *fixed.get("addresses", ())),
             gateways=tuple({ip_address(gateway).version: gateway for gateway in gateways}.values()),  # a named one wins
             dns=tuple(fixed.get("dns") or automatic.get("dns", ())),
@@ -82,6 +84,10 @@ def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
         )
         interfaces.append(interface)
     return tuple(interfaces)
+
+
+def derived_mac(uuid: str, slot: int) -> str:
+    return bytes([MAC_PREFIX, *_digest(uuid, slot)[:5]]).hex(":")
 
 
 def held_addresses(request: StoredRequest) -> set[tuple[str, str]]:

@@ -37,6 +37,7 @@ class Joins:
     request: InstanceRequest
     names: Sequence[str]
     records: Networks  # those of them that have one, as the decision saw them
+    is_return: bool = False  # a recreated instance has the settings of its interfaces already
 
 
 def networks_on(request: InstanceRequest, offer: Offer | None) -> Sequence[str]:
@@ -95,14 +96,16 @@ def reported_network(facts: Mapping[str, Any]) -> str:
 
 
 def drawn_on(network: ClusterNetwork, request: InstanceRequest) -> list[Subnet]:
-    """Return the subnets that give a new interface an address. A named address replaces that of its IP version."""
+    """Return the subnets that give a new interface an address. A named or kept one replaces that of its version."""
     if request.external:
         return []
-    named_versions = set(map(version_of, _named(network, request)))
+    named_versions = set(map(version_of, (*_named(network, request), *_kept(network, request))))
     return [subnet for subnet in network.subnets if subnet.range and subnet.version not in named_versions]
 
 
-def with_interface(request: InstanceRequest, network: ClusterNetwork, addresses: Sequence[str]) -> InstanceRequest:
+def with_interface(
+    request: InstanceRequest, network: ClusterNetwork, addresses: Sequence[str], *, is_return: bool = False
+) -> InstanceRequest:
     """Return the request after the join. It names the network, so that the guest stays on it wherever it moves."""
     name = network.node_network
     named = request.fixed_addresses.get(name, FixedAddresses())
@@ -111,17 +114,25 @@ def with_interface(request: InstanceRequest, network: ClusterNetwork, addresses:
         return request
     interfaces = dict(request.interfaces)
     if network.range or inherits:
-        given = [
-            subnet.with_prefix(address) for subnet in network.subnets for address in addresses if address in subnet
-        ]
+        hosts = [*_kept(network, request), *addresses]
+        given = [subnet.with_prefix(host) for subnet in network.subnets for host in hosts if host in subnet]
         settings = InterfaceSettings(
             slot=interfaces[name].slot if name in interfaces else None,
             automatic=GivenAddresses.model_construct(addresses=given, gateways=[], dns=[], search=[]),
             inherits=inherits,
             filtered=network.filter and network.range is not None,
         )
+        if is_return and name in interfaces:
+            saved = interfaces[name]
+            settings = settings.model_copy(update={"filtered": saved.filtered, "floating": saved.floating})
         interfaces[name] = inherited(settings, named, network)
     return request.model_copy(update={"networks": request.networks or [name], "interfaces": interfaces})
+
+
+def _kept(network: ClusterNetwork, request: InstanceRequest) -> list[str]:
+    """Only a recreated instance has automatic addresses before it joins."""
+    settings = request.interfaces.get(network.node_network)
+    return [without_prefix(address) for address in settings.automatic.addresses] if settings else []
 
 
 def _named(network: ClusterNetwork, request: InstanceRequest) -> list[str]:

@@ -29,6 +29,7 @@ from fleet.model.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_user_data
+from fleet.model.identity import Identity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.interface_settings import InterfaceSettings
@@ -243,6 +244,9 @@ class InstanceRequest(StrictModel):
     interfaces: Annotated[
         dict[Name, InterfaceSettings], Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
     ] = Field(default_factory=dict, max_length=NETWORKS_MAX, fail_fast=True, description="Only fleet sets this")
+    identity: Annotated[Identity | None, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default=None, description="Of a recreated instance; only fleet sets this"
+    )
     tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default_factory=dict
     )
@@ -341,6 +345,13 @@ class InstanceRequest(StrictModel):
         if not set(settings).issubset(info.data.get("networks", ())):
             raise ValueError("has a name that is not in networks")
         return settings
+
+    @pydantic.field_validator("identity")
+    @classmethod
+    def _check_identity(cls, identity: Identity | None) -> Identity | None:
+        if identity is not None and not issubclass(cls, PlacementRequest):
+            raise ValueError("only fleet sets this field")
+        return identity
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
@@ -589,6 +600,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.DNS_SEARCH.value)
         if self.interfaces:
             needed.add(Feature.INTERFACES.value)
+        if self.identity is not None:
+            needed.add(Feature.IDENTITY.value)
         if any(settings.filtered for settings in self.interfaces.values()):
             needed.add(Feature.FILTER.value)
         if self.image_needs and self.image_needs.firmware is Firmware.UEFI:

@@ -30,6 +30,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     networks: Sequence[str]
     fixed_addresses: Mapping[str, Mapping[str, Any]]
     interfaces: Mapping[str, Mapping[str, Any]]
+    identity: Mapping[str, Any]
     tags: Mapping[str, str]
     affinity: Mapping[str, Any]
     metadata: Mapping[str, Any]

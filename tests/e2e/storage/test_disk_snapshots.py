@@ -4,13 +4,20 @@ import hashlib
 import io
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from fleet.client import Client
+from fleet.config import load_settings
+from fleet.ledger.db.database import Database
 from fleet.model.units import GIB
+from fleet.services.disk_snapshots.rebuild import rebuild
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.storage.formats.image_file import read_facts
-from tests.support.api.served import Fleet, Served, clean_environment
+from tests.support.api.served import As, Fleet, Served, clean_environment
+from tests.support.ledger.fleet_setup import execute
 from tests.support.programs.forked_daemons import ForkedDaemon
 
 pytestmark = pytest.mark.system
@@ -120,3 +127,45 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
     assert not stored.parent.exists()
     assert "no such snapshot: first" in refused("snapshot show first")
     assert fleet("namespace", "delete", "ci").code == 0
+
+
+@pytest.mark.parametrize("worker", ["token"], indirect=True)
+def test_deleted_guest_returns_after_a_rebuild(worker: None, served: Served, fleet: Fleet, tmp_path: Path) -> None:
+    def done(command: str):
+        ended = fleet(*command.split(), "--json")
+        assert ended.code == 0, ended
+        return ended.json
+
+    (tmp_path / "user-data").write_text("#!/bin/sh\necho secret\n")
+    done("namespace create ci")
+    options = "--tag role=db --snapshot-every 300d --user-data user-data"
+    done(f"instance create web --namespace ci --cpus 1 --memory 64 --disk 1 {options} --wait")
+    before = done("instance show web")
+    done("snapshot create web --name last --wait")
+    assert "still exists" in fleet("instance", "recreate", "--snapshot", "last").err
+    copy = done("instance create copy --namespace ci --snapshot last --wait")
+    assert any("fleet instance recreate --snapshot ci/last" in warning for warning in copy["warnings"])
+    done("instance delete web --wait")
+    with closing(Database(served.database_url)) as db:
+        execute(db, "DELETE FROM disk_snapshots")
+        store = DiskSnapshotStore(load_settings(None, {"FLEET_SNAPSHOTS_PATH": str(tmp_path / "snapshots")}))
+        assert [row["result"] for row in rebuild(db, store, "test", dry_run=False)] == ["restored"]
+
+    with served.admin() as admin:
+        key = admin.post("/auth/namespaces/ci/keys", {"name": "reader", "read_only": True}).json()["key"]
+    with As.login(served.url, "ci", key) as reader, served.namespace("other") as stranger:
+        preview = reader.post("/instances/recreate", {"snapshot": "last", "dry_run": True})
+        assert (preview.json()["name"], preview.json()["not_restored"]) == ("web", [])
+        assert "secret" not in preview.text + reader.get("/snapshots/last").text
+        assert reader.post("/instances/recreate", {"snapshot": "last"}).status_code == 403
+        assert stranger.post("/instances/recreate", {"snapshot": "last"}).status_code == 404
+    assert "web would get all its settings back" in fleet("instance", "recreate", "--snapshot", "last", "--dry-run").out
+    with Client(served.url, key=served.admin_key) as client:
+        assert client.instances.preview_recreate("last").placement.fits
+        accepted = client.instances.recreate("last", idempotency_key="once")
+        assert client.instances.recreate("last", idempotency_key="once").raw == accepted.raw
+        after = accepted.wait().raw
+
+    assert after["uuid"] != before["uuid"]
+    kept = ("name", "namespace", "tags", "interfaces", "snapshot_every_seconds", "user_data_sha256")
+    assert {name: after[name] for name in kept} == {name: before[name] for name in kept}

@@ -7,6 +7,7 @@ from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation import recreate as recreating
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.snapshots import snapshot_schedule
 from fleet.services.operations.snapshots.restore import restore_instance
@@ -55,6 +56,15 @@ def create_from(world, name, source):
     found = snapshot_named(world, source)
     request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.name)
     world.uuids[name] = placed(create_instance(world.ctx, found.namespace, request)).uuid
+    world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
+
+
+@step(0, choices.new_names, choices.snapshots)
+def recreate(world, name, source):
+    """The steps find an instance by its name, so it gets a new one. No name then stands in the way of a twin."""
+    require(name not in world.uuids)
+    found = snapshot_named(world, source)
+    world.uuids[name] = placed(recreating.recreate(world.ctx, found, name=name, is_admin=True)).created.uuid
     world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
 
 

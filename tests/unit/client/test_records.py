@@ -57,7 +57,7 @@ def test_record_has_every_field_of_the_answer(record, answer):
 @pytest.mark.parametrize(
     ("arguments", "body", "positional"),
     [
-        (InstanceFields, InstanceRequest, {"name", "interfaces"}),  # only fleet sets the latter
+        (InstanceFields, InstanceRequest, {"name", "interfaces", "identity"}),  # only fleet sets the last two
         (InstanceChanges, InstanceUpdate, set()),
         (NodeFields, NodeBody, {"name"}),
         (DrainOptions, nodes.DrainBody, set()),

@@ -87,7 +87,7 @@ def gaps(wanted: Collection[str]) -> list[str]:
 
 
 def test_every_client_has_every_field():
-    found = gaps(InstanceRequest.model_fields.keys() - {"interfaces"})  # only fleet sets it
+    found = gaps(InstanceRequest.model_fields.keys() - {"interfaces", "identity"})  # only fleet sets them
 
     assert not found, "\n".join(found)
 

@@ -167,7 +167,7 @@ def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str | None:
     return caller.scope if namespace is None else namespaces.get(ctx.database, caller, namespace).name
 
 
-def _find(ctx: Context, caller: Caller, reference: str, namespace: str | None) -> DiskSnapshot:
+def find_snapshot(ctx: Context, caller: Caller, reference: str, namespace: str | None) -> DiskSnapshot:
     db = ctx.database
     scope = _scope(ctx, caller, namespace)
     if scope is None and disk_snapshots.get(db, reference) is None:
@@ -257,7 +257,7 @@ def show_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> SnapshotAnswer:
     """Show a snapshot."""
-    return answer_of(_find(ctx, caller, snapshot, namespace))
+    return answer_of(find_snapshot(ctx, caller, snapshot, namespace))
 
 
 @router.delete(
@@ -271,7 +271,7 @@ async def delete_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> None:
     """Delete a snapshot, or cancel its import. It is refused while a disk is being made from it."""
-    found = await run_sync(_find, ctx, caller, snapshot, namespace)
+    found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
     await run_sync(partial(catalogue.delete, ctx, found, by=caller.by), limiter=_requests)
 
 
@@ -288,7 +288,7 @@ async def export_snapshot(
 
     A disk that is stored as an increment gets a 409. Join its `files` instead, as the clients do.
     """
-    found = await run_sync(_find, ctx, caller, snapshot, namespace)
+    found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
     content = catalogue.content_of(found, disk)
     reading.require_whole_files(found, [disk], "upgrade the client, and use `fleet snapshot export`")
@@ -335,7 +335,7 @@ async def read_file(
 
 
 def _find_holding(ctx: Context, caller: Caller, reference: str, namespace: str | None, disk: str) -> DiskSnapshot:
-    found = _find(ctx, caller, reference, namespace)
+    found = find_snapshot(ctx, caller, reference, namespace)
     catalogue.require_ready(found)
     catalogue.content_of(found, disk)  # refuses a disk that it lacks
     return found

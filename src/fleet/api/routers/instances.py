@@ -48,6 +48,7 @@ from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import guest_settings
 from fleet.services.explaining.explain import Explanation, explain_again
 from fleet.services.explaining.stop_advice import checked_stop_advice
 from fleet.services.explaining.timeline import refused_create
@@ -190,6 +191,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
         warnings += guest_warnings(body) if is_quick_to_check(body) else await run_sync(guest_warnings, body)
     if body.fixed_addresses:
         warnings += await run_sync(joining.address_warnings, state.context, body)
+    if body.snapshot:
+        warnings += await run_sync(guest_settings.copy_warnings, state.context.database, namespace, body.snapshot)
     if (body.placement_rules or body.affinity_spec) and misspellings.may_misspell_tags(body):
         warnings += await run_sync(misspellings.tag_warnings, state.context, namespace, body)
     content = _with_warnings(content, warnings)

@@ -10,6 +10,7 @@ from typer import Argument, Exit, Option
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
+from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.ssh import ssh
 from fleet.cli.console_log import print_log
 from fleet.cli.dry_run import ExitCode, require_dry_run
@@ -378,6 +379,9 @@ def restore(
     except ApiError as refusal:
         cli.api.fetch_remedies(refusal)
         raise
+
+
+app.command()(recreate)
 
 
 def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:

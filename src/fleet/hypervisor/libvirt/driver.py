@@ -203,7 +203,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
-            features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS]
+            features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)

@@ -7,7 +7,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
     3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
-    4. idempotency key; then the namespace, for a unique name; then networks, by name, and addresses
+    4. idempotency key; then the namespace, for an identity or a unique name; then networks, by name, and addresses
     5. charges, instances, operations
     6. quotas, by name    guard: what grows (`quotas/quota_guard.py`)
        claims, by uuid    guard: only under hard enforcement; then their limits on resources
@@ -65,12 +65,13 @@ from fleet.ledger.plan import (
 )
 from fleet.ledger.quotas import quota_counters, quota_guard
 from fleet.ledger.records import events, instances
-from fleet.ledger.records.instance_queries import instance_names, watches
+from fleet.ledger.records.instance_queries import identities, instance_names, watches
 from fleet.ledger.records.requests import idempotency
 from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.hardware import options_of
 from fleet.model.lifecycle import Origin
 from fleet.model.neighbour_rules import Break
+from fleet.model.reliance import floating_addresses
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.supply import Need
@@ -216,14 +217,7 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     # Step 4
     if plan.key is not None:
         idempotency.keep(conn, *plan.key)
-    new = plan.instance
-    if new is not None and new.request.unique_name:
-        instance_names.reserve(conn, new.namespace, new.request.name)
-    (admission,) = _with_addresses(Batch(conn), [admission])
-    if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
-        addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
-    if plan.joins is not None and plan.joins.request.fixed_addresses:
-        reliance.hold(conn, growth.instance_uuid, plan.joins.request.stored())
+    admission = _with_name_and_addresses(conn, plan, admission)
 
     # Steps 5 to 7
     payment = (
@@ -234,6 +228,24 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
         payload = {"node": node_rows.name_of(conn, growth.node_id)}
         events.record(conn, "instance", growth.instance_uuid, UNGUARDED, payload, "warning")
     return {admission: payment}
+
+
+def _with_name_and_addresses(conn: Connection, plan: Plan, admission: Admission) -> Admission:
+    # A rebuild of the ledger records a guest that has its identity and its addresses already.
+    new = plan.instance if plan.instance is not None and plan.instance.origin is Origin.CREATED else None
+    if new is not None and new.request.identity is not None:
+        identities.reserve(conn, new)
+    if new is not None and new.request.unique_name:
+        instance_names.reserve(conn, new.namespace, new.request.name)
+    (admission,) = _with_addresses(Batch(conn), [admission])
+    if new is not None:
+        addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
+    if new is not None and new.request.identity is not None:
+        for floating in sorted(floating_addresses(new.request.stored())):
+            addresses.reserve_floating(conn, new.uuid, addresses.Address(*floating))
+    if plan.joins is not None and (plan.joins.request.fixed_addresses or plan.joins.is_return):
+        reliance.hold(conn, plan.growth.instance_uuid, plan.joins.request.stored())
+    return admission
 
 
 def _grow_batch(conn: Connection, plans: Sequence[Plan], *, is_group: bool) -> dict[Admission, Payment]:

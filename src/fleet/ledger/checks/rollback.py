@@ -95,6 +95,15 @@ FEATURES: Final = (
         remedy="update the instance with --snapshot-policy on",
     ),
     _Feature(
+        since="r0034",
+        name="a recreated instance",  # an earlier release cannot read its request
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND identity_uuid IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="take a snapshot and delete the instance; create it from the snapshot after the rollback",
+    ),
+    _Feature(
         since="r0033",
         name="a task that takes guests off a broken host",  # an earlier release would take the live node for fenced
         users=Sql(f"""

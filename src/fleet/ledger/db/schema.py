@@ -329,6 +329,7 @@ table(
     column("rescue", JSON, null=True, since=27),
     column("unconfirmed", Boolean, "0", index=True, since=31),  # since a restore; see `nodes/surveys.py`
     column("history_at", Moment, "0", since=29),  # the last reading of `records/snapshots/history_clock.py`
+    column("identity_uuid", Uuid, null=True, index=True, since=34),  # of a recreated instance (`model/identity.py`)
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -399,6 +400,7 @@ table(
     column("created_at", Moment),
     column("descent", JSON, null=True, since=18),  # of the disk that it was taken of; NULL: unknown
     column("data_disks", JSON, null=True, since=21),
+    column("guest_settings", JSON, null=True, since=34),  # see `snapshots/saved_guests.py`
     column("links", JSON, null=True, since=34),
     column("sums_bytes", BigInteger, "0", since=34),
     column("kept_disks", JSON, null=True, since=34),  # this and the next: what a hidden snapshot still has

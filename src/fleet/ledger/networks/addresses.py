@@ -146,16 +146,18 @@ class Holder(NamedTuple):
 
 
 def named_in(request: StoredRequest) -> set[Address]:
-    """Return the addresses that a stored request names, and its automatic ones."""
+    """Return the addresses that a stored request names, its automatic ones, and those of its identity."""
     named = {Address(*held) for held in held_addresses(request)}
     for fixed in request.get("fixed_addresses", {}).values():
         if fixed.get("mac"):
             named.add(Address(EVERY_NETWORK, fixed["mac"]))
+    if "identity" in request:
+        named |= {Address(EVERY_NETWORK, one.mac) for one in interfaces_of(request["identity"]["uuid"], request)}
     return named
 
 
 def named_by(request: InstanceRequest) -> set[Address]:
-    return named_in(request.stored()) if request.fixed_addresses else set()
+    return named_in(request.stored()) if request.fixed_addresses or request.identity else set()
 
 
 def insert_chosen(target: Connection | Batch, uuid: str, request: StoredRequest) -> None:
@@ -240,6 +242,15 @@ def require_free(source: Source, named: Iterable[Address]) -> None:
         if found is not None and not found.is_free:
             raise _taken(source, address, found)
         _require_unshared(source, NO_INSTANCE, address, _ANSWERING)
+
+
+def is_free(source: Source, address: Address, *, to_float: bool = False) -> bool:
+    """Whether `reserve`, or `reserve_floating`, would give the address to a new instance."""
+    found = holder(source, address)
+    if found is not None and not found.is_free:
+        return False
+    roles = [str(role) for role in (_OWNING if to_float else _ANSWERING)]
+    return SHARER.first(source, **address._asdict(), uuid=NO_INSTANCE, roles=roles) is None
 
 
 def holder(source: Source, address: Address) -> Holder | None:

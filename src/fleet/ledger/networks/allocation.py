@@ -97,10 +97,10 @@ def with_addresses(batch: Batch, plans: Sequence[Plan]) -> Sequence[Plan]:
 
 def room(source: Source, network: ClusterNetwork, subnets: Sequence[Subnet] = ()) -> RangeRoom:
     """Return the room in the fullest range of these subnets, by default of all."""
-    in_use = _in_use(source, network)
+    taken = in_use(source, network)
     rooms = []
     for subnet in subnets or network.subnets:
-        used = [address for address in in_use if subnet.hands_out(address)]
+        used = [address for address in taken if subnet.hands_out(address)]
         rooms.append(network.room(subnet, len(used)))
     return min(rooms, key=lambda left: left.free)
 
@@ -149,7 +149,9 @@ def _grant(batch: Batch, wanted: Sequence[Joins]) -> dict[str, InstanceRequest]:
             for uuid, address in _allocate(batch.connection, network, subnet, last_address, takers).items():
                 given[uuid].append(address)
         for joins in joining:
-            requests[joins.uuid] = with_interface(requests[joins.uuid], network, given[joins.uuid])
+            requests[joins.uuid] = with_interface(
+                requests[joins.uuid], network, given[joins.uuid], is_return=joins.is_return
+            )
     return requests
 
 
@@ -196,11 +198,11 @@ def _candidates(
         skipped.update(free)
         yield from free
         probes *= 2
-    skipped |= _in_use(conn, network)
+    skipped |= in_use(conn, network)
     yield from (address for address in subnet.round_after(last_address) if address not in skipped)
 
 
-def _in_use(source: Source, network: ClusterNetwork) -> set[str]:
+def in_use(source: Source, network: ClusterNetwork) -> set[str]:
     return _split(IN_USE.scalar(source, network=network.node_network))
 
 

@@ -36,7 +36,7 @@ def listing(source: Source) -> set[tuple[str, Address]]:
 
 
 def may_run(source: Source, uuid: str) -> bool:
-    return bool(AWAITS_REMOVAL.scalar(source, uuids=[uuid])) or uuid in _reported(source)
+    return bool(AWAITS_REMOVAL.scalar(source, uuids=[uuid])) or uuid in reported(source)
 
 
 def take_over(conn: Connection, uuid: str, left: Collection[Address]) -> None:
@@ -52,10 +52,10 @@ def renew(db: Database) -> None:
     held = listing(db)
     holders = {uuid for uuid, _ in held}
     awaited = AWAITS_REMOVAL.scalars(db, uuids=holders) if holders else []
-    reported = _reported(db)
-    gone = {(uuid, address) for uuid, address in held if uuid not in reported and uuid not in awaited}
+    strays = reported(db)
+    gone = {(uuid, address) for uuid, address in held if uuid not in strays and uuid not in awaited}
     found = set()
-    for row in DELETED.all(db, uuids=reported) if reported else ():
+    for row in DELETED.all(db, uuids=strays) if strays else ():
         found |= {(row["uuid"], address) for address in addresses.named_in(json.loads(row["request"]))}
 
     def work(conn: Connection) -> None:
@@ -68,7 +68,7 @@ def renew(db: Database) -> None:
         db.unit(work)
 
 
-def _reported(source: Source) -> set[str]:
+def reported(source: Source) -> set[str]:
     """Return the uuids of the domains that are on a node without their charge."""
     by_node = map(json.loads, DIFFERENCES.scalars(source))
     return {uuid for differences in by_node for uuid, kind in differences.items() if kind in _STRAY_KINDS}

@@ -74,10 +74,10 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
-                           shakenfist_request, descent, disk_ids, revision, created_at, updated_at)
+                           shakenfist_request, descent, disk_ids, identity_uuid, revision, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
-            :descent, :disk_ids, :revision, {now}, {now})
+            :descent, :disk_ids, :identity_uuid, :revision, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -405,6 +405,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
     values["descent"] = descents.to_column(new.descent)
     values["disk_ids"] = to_json(new.disk_ids) if new.disk_ids else None
+    values["identity_uuid"] = request.identity.uuid if request.identity else None
     body = request.stored()
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)

@@ -62,7 +62,8 @@ def _restore(db: Database, store: DiskSnapshotStore, manifest: Manifest, by: str
     if manifest.image is not None:
         snapshot = replace(snapshot, image_id=images.remember(db, manifest.image))
     disk_snapshots.forget(db, [snapshot.uuid], DiskSnapshotState.CREATING)
-    plan = Plan(disk_snapshot=Adding(snapshot), events=(_event("snapshot restored from its manifest", snapshot, by),))
+    event = _event("snapshot restored from its manifest", snapshot, by)
+    plan = Plan(disk_snapshot=Adding(snapshot, manifest.guest), events=(event,))
     if isinstance(apply(db, [plan])[0], Outdated):
         return _row(snapshot, "skipped", f"namespace {snapshot.namespace} is deleted")
     return _row(snapshot, "restored", note)

@@ -30,6 +30,7 @@ from fleet.config import Settings
 from fleet.model.disk_snapshot import Content, DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
+from fleet.model.saved_guest import SavedGuest
 from fleet.model.units import GIB, MIB
 from fleet.storage.files import fresh, rename_durably
 
@@ -44,17 +45,18 @@ class Manifest(BaseModel):
     format: Literal[1, 2, 3] = 1
     snapshot: DiskSnapshot
     image: Image | None
+    guest: SavedGuest | None = None  # compat(0.4.0): it ignores this, and writes none
 
     @classmethod
-    def of(cls, snapshot: DiskSnapshot, image: Image | None) -> Self:
+    def of(cls, snapshot: DiskSnapshot, image: Image | None, guest: SavedGuest | None = None) -> Self:
         """Choose the lowest format that has all that matters.
 
         compat(0.2.0): it reads only format 1, and would overlook data disks in it.
         compat(0.4.0): it reads formats 1 and 2, and would overlook parents in them.
         """
         if snapshot.has_increments:
-            return cls(format=3, snapshot=snapshot, image=image)
-        return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image)
+            return cls(format=3, snapshot=snapshot, image=image, guest=guest)
+        return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image, guest=guest)
 
 
 @contextmanager

@@ -275,6 +275,7 @@ _PAYLOAD: Final = fields(
     *("budget", "failures", "window_seconds"),
     limit_resources=whole,
     custom_resources=whole,
+    not_restored=whole,
     data_disks=whole,
     disks=whole,
     claim_dimensions=_PAYER_FIGURES,

@@ -7,10 +7,10 @@ import { fileSize } from "../lib/format.js";
 import { go, route } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
 import { NAMES } from "../lib/types.js";
-import { openAction } from "../ui/dialog.js";
+import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
-import { button, copyable, facts, notice, when } from "../ui/widgets.js";
+import { button, copyable, facts, notice, warningsOf, when } from "../ui/widgets.js";
 import { openStop } from "./instance.js";
 import { actionButton, refusalOf } from "./offer.js";
 
@@ -36,7 +36,7 @@ export function takeSnapshotButton(instance) {
 
 function restoreObstacle(instance, snapshot) {
   if (instance.namespace !== snapshot.namespace) return `${instance.name} is not in namespace ${snapshot.namespace}.`;
-  if (instance.state === "deleted") return `${instance.name} was deleted. Name another instance, or create one.`;
+  if (instance.state === "deleted") return `${instance.name} was deleted. Name another instance, or recreate it.`;
   return refusalOf(instance, "restore");
 }
 
@@ -145,6 +145,31 @@ function createFrom({ name, namespace, cpus, memory_mb, disk_gb }) {
   go("create", { snapshot: name, namespace: session.admin && namespace, cpus, memory_mb, disk_gb });
 }
 
+function recreate(snapshot) {
+  const send = idempotentPost();
+  const lacking = ({ not_restored: settings }, verdict) => settings.map((setting) => `${verdict}: ${setting}`);
+  return {
+    title: `Recreate ${snapshot.instance_name}`,
+    intro: "The deleted guest comes back with the disks, settings and addresses of this snapshot, and a new uuid.",
+    confirm: "Recreate",
+    fields: [{ name: "name", label: "Name", placeholder: snapshot.instance_name }],
+    async preview(body) {
+      const answer = await post("/instances/recreate", { ...body, snapshot: snapshot.uuid, dry_run: true });
+      const { outcome, summary, charged_to: payer, warnings = [] } = answer.placement;
+      if (outcome === "refused") throw new Problem(507, { detail: summary });
+      if (payer?.refuses) throw new Problem(409, payer.refuses);
+      return [
+        answer.not_restored.length === 0 && el("p", `${answer.name} gets all its settings back.`),
+        warningsOf({ warnings: [...lacking(answer, "It will not get back"), ...warnings] }),
+      ];
+    },
+    async run(body) {
+      const created = await send("/instances/recreate", { ...body, snapshot: snapshot.uuid });
+      goToCreated({ ...created, warnings: [...lacking(created, "Not restored"), ...(created.warnings ?? [])] });
+    },
+  };
+}
+
 /** `kind` is the class of the buttons. */
 export function snapshotActions(snapshot, kind = "") {
   const opener = (dialog) => () => openAction(dialog(snapshot));
@@ -152,6 +177,7 @@ export function snapshotActions(snapshot, kind = "") {
   if (snapshot.state !== "ready") return snapshot.imported && deleteButton; // An import has no operation to cancel.
   return [
     may("POST /instances/{uuid}/restore") && button("Restore", opener(restore), kind),
+    !snapshot.imported && may("POST /instances/recreate") && button("Recreate", opener(recreate), kind),
     may("POST /instances") && button("New instance", () => createFrom(snapshot), kind),
     mayExport() && snapshot.disks.length === 1 && exportButton(snapshot, snapshot.disks[0], kind),
     deleteButton,

@@ -22,6 +22,7 @@ from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import file_errors, refused
 from fleet.model.guest import user_data_digest
+from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
 from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
 from fleet.model.progress import Progress, no_progress
 from fleet.storage.files import is_present
@@ -74,7 +75,7 @@ def renew_kept_seed(home: GuestHome, spec: DomainSpec) -> None:
 
 def _seed_of(spec: DomainSpec) -> bytes:
     return seed(
-        uuid=spec.uuid,
+        uuid=cloud_init_id(spec.uuid, spec.request),
         name=spec.host_name or spec.name,
         ssh_keys=spec.ssh_keys,
         user_data=spec.user_data,
@@ -83,6 +84,7 @@ def _seed_of(spec: DomainSpec) -> bytes:
         gateway_routes=spec.gateway_routes,
         portable=seed_version(spec) >= PORTABLE_SEED_VERSION,
         new_machine_id=spec.new_machine_id,
+        set_up_as=earlier_cloud_init_id(spec.request),
         utc_offset_seconds=spec.seed_utc_offset_seconds,
     )
 
@@ -130,9 +132,10 @@ def seed(
     gateway_routes: bool = False,
     portable: bool = True,
     new_machine_id: bool = False,
+    set_up_as: str | None = None,
     utc_offset_seconds: int | None = 0,
 ) -> bytes:
-    """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes.
+    """Return a NoCloud disk image. cloud-init sets the guest up for each new `uuid`, unless `set_up_as` names the old.
 
     Without `interfaces` it is of version 1. No version may change its bytes: a guest that moves gets its seed anew.
     """
@@ -142,7 +145,9 @@ def seed(
     files = {
         "meta-data": _yaml(meta),
         "user-data": (user_data or "#cloud-config\n").encode(),
-        "vendor-data": vendor_data(network_at_each_boot=has_slots(interfaces), new_machine_id=new_machine_id),
+        "vendor-data": vendor_data(
+            network_at_each_boot=has_slots(interfaces), new_machine_id=new_machine_id, set_up_as=set_up_as
+        ),
     }
     if mac_addresses:
         # Without it cloud-init configures one interface, and an image with ifupdown waits 5 min for DHCPv6.

@@ -1,5 +1,6 @@
 """The `vendor-data` of a seed. User data can override its settings."""
 
+import shlex
 from typing import Final
 
 import yaml
@@ -23,14 +24,23 @@ for unit in systemd-journald systemd-networkd NetworkManager; do
 done
 exit 0
 """
+# cloud-init skips a first-boot module whose semaphore exists. Boothooks run after the network, and before the modules.
+ALREADY_SET_UP: Final = """#cloud-boothook
+#!/bin/sh
+cd /var/lib/cloud/instances && cp {earlier_id}/sem/config_* "$INSTANCE_ID/sem/"
+exit 0
+"""
 
 
-def vendor_data(*, network_at_each_boot: bool, new_machine_id: bool) -> bytes:
+def vendor_data(*, network_at_each_boot: bool, new_machine_id: bool, set_up_as: str | None = None) -> bytes:
     settings = SETTINGS + NETWORK_AT_EACH_BOOT if network_at_each_boot else SETTINGS
-    if not new_machine_id:
+    hooks = {}
+    if new_machine_id:
+        hooks["fleet-machine-id"] = NEW_MACHINE_ID
+    if set_up_as is not None:
+        hooks["fleet-already-set-up"] = ALREADY_SET_UP.format(earlier_id=shlex.quote(set_up_as))
+    if not hooks:
         return settings.encode()
-    parts = [
-        {"type": "text/cloud-config", "content": settings},
-        {"type": "text/cloud-boothook", "filename": "fleet-machine-id", "content": NEW_MACHINE_ID},
-    ]
+    parts = [{"type": "text/cloud-config", "content": settings}]
+    parts += [{"type": "text/cloud-boothook", "filename": name, "content": hook} for name, hook in hooks.items()]
     return f"#cloud-config-archive\n{yaml.safe_dump(parts, width=float('inf'))}".encode()

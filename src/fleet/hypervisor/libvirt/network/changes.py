@@ -33,6 +33,7 @@ from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import file_errors, refused
+from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
 from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, interfaces_of
 from fleet.model.network import NodeNetwork
 from fleet.storage.guests import GuestStorage
@@ -128,12 +129,13 @@ def _renewed(
 ) -> bytes:
     """The instance-id stays, so cloud-init keeps the SSH host keys and does not run the user data again."""
     return seed(
-        uuid=uuid,
+        uuid=cloud_init_id(uuid, record.request),
         name=old.host_name,
         ssh_keys=record.request.get("ssh_keys", ()),
         user_data=old.user_data,
         mac_addresses=[interface.mac for interface in interfaces],
         interfaces=interfaces,
         new_machine_id=NEW_MACHINE_ID in own,
+        set_up_as=earlier_cloud_init_id(record.request),
         utc_offset_seconds=old.utc_offset_seconds,
     )

@@ -12,11 +12,25 @@ down_revision = "r0033"
 def upgrade() -> None:
     _add_chains()
     _add_policies()
+    _add_recreates()
 
 
 def downgrade() -> None:
+    _drop_recreates()
     _drop_policies()
     _drop_chains()
+
+
+def _add_recreates() -> None:
+    op.add_column("disk_snapshots", Column("guest_settings", JSON))
+    op.add_column("instances", Column("identity_uuid", String(36)))
+    op.create_index("ix_instances_identity_uuid", "instances", ["identity_uuid"])
+
+
+def _drop_recreates() -> None:
+    op.drop_index("ix_instances_identity_uuid", "instances")
+    op.drop_column("instances", "identity_uuid")
+    op.drop_column("disk_snapshots", "guest_settings")
 
 
 def _add_chains() -> None:

@@ -22,11 +22,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
-from fleet.ledger.records.snapshots import descents, snapshot_schedules
+from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_schedules
 from fleet.model.descent import Span
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
+from fleet.model.saved_guest import SavedGuest
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
 ROTATION = "rotation"  # as the reason for a delete
@@ -154,6 +155,7 @@ class Adding:
     """The plan is outdated if the name is taken, or if the namespace is deleted."""
 
     snapshot: DiskSnapshot
+    guest: SavedGuest | None = None  # from its manifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +184,10 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
     """Add the statements of a change, and return the position of the one that must match a row."""
     position = len(batch)
     match wanted:
-        case Adding(snapshot):
+        case Adding(snapshot, guest):
             INSERT.into(batch, _row(snapshot))
+            if guest is not None:
+                saved_guests.restore(batch, snapshot.uuid, guest)
             if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
                 snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
         case Completing(snapshot):

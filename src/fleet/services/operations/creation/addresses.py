@@ -25,7 +25,7 @@ def awaits_first_report(instance: InstanceView) -> bool:
 
 def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
     """compat(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
-    has_settings = instance.request.get("fixed_addresses") or instance.request.get("interfaces")
+    has_settings = any(instance.request.get(name) for name in ("fixed_addresses", "interfaces", "identity"))
     is_current = has_settings or _is_made_with(db, instance, Feature.ADDRESSES, is_new=is_new)
     return interfaces_of(instance.uuid, instance.request) if is_current else ()
 
@@ -48,6 +48,8 @@ def has_portable_seed(db: Database, instance: InstanceView, *, is_new: bool) -> 
 
 def has_new_machine_id(instance: InstanceView, kind: OperationKind) -> bool:
     """Only the operation that makes a clone decides this. A guest must not lose an id with which it has run."""
+    if "identity" in instance.request:
+        return False
     if _is_reported(instance):
         return Feature.NEW_MACHINE_ID in instance.guest.get("features", ())
     return kind is OperationKind.FORK or (kind is OperationKind.CREATE and "snapshot" in instance.request)

@@ -89,7 +89,14 @@ def joins_on(on: Candidate, request: InstanceRequest) -> Joins | None:
         if reason is not None:
             raise Conflict(f"a fork gets new interfaces on {', '.join(names)}, but {reason.meaning}")
     records = {name: frame.config.networks[name] for name in names if name in frame.config.networks}
-    return Joins(uuid=on.charge.instance_uuid, namespace=query.namespace, request=request, names=names, records=records)
+    return Joins(
+        uuid=on.charge.instance_uuid,
+        namespace=query.namespace,
+        request=request,
+        names=names,
+        records=records,
+        is_return=request.identity is not None,
+    )
 
 
 def why_closed(ctx: Context, instance: InstanceView) -> str | None:

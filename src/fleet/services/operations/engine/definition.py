@@ -106,7 +106,7 @@ def definition_of(
         gateway_routes=has_gateway_routes(operation.db, instance, is_new=is_new),
         portable_seed=has_portable_seed(operation.db, instance, is_new=is_new),
         new_machine_id=has_new_machine_id(instance, operation.leased.kind),
-        host_name=instance.guest.get("host_name", ""),
+        host_name=instance.guest.get("host_name") or instance.request.get("identity", {}).get("host_name", ""),
         seed_utc_offset_seconds=instance.guest.get(SEED_OFFSET, 0 if is_new else None),
         machine=machine,
         panic_device=not instance.lacks_panic_device,

@@ -32,7 +32,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.ledger.records.snapshots import disk_snapshots, history_clock, snapshot_schedules
+from fleet.ledger.records.snapshots import disk_snapshots, history_clock, saved_guests, snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
 from fleet.model.data_disks import DiskName
 from fleet.model.descent import certain_after
@@ -47,7 +47,7 @@ from fleet.model.sizes import Size
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue, chains, checks, history, limits
+from fleet.services.disk_snapshots import catalogue, chains, checks, guest_settings, history, limits
 from fleet.services.disk_snapshots.sharing import proven_store, unless_hanging
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 from fleet.services.operations.acceptance import read_situation, require_accepted
@@ -250,6 +250,7 @@ def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob 
     )
     if instance.data_disks:
         snapshot = replace(snapshot, disk_ids=instance.disk_ids)
+    saved_guests.save(operation.db, snapshot.uuid, guest_settings.of(instance))
     names = tuple(disk.name for disk in snapshot.disks)
     if not can_stream:
         disk_snapshots.begin_copy(operation.db, snapshot)
@@ -354,7 +355,8 @@ def _publish(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
             store.remove_incoming(snapshot.uuid)
             return operation.end(interruption.state, interruption.reason)
         snapshot = checks.checked_uploads(store, snapshot)
-        store.publish(Manifest.of(snapshot, catalogue.image_of(operation.db, snapshot)))
+        guest = saved_guests.get(operation.db, snapshot.uuid)
+        store.publish(Manifest.of(snapshot, catalogue.image_of(operation.db, snapshot), guest))
     return _complete(operation, store.manifest(snapshot.uuid).snapshot)
 
 

@@ -1,0 +1,77 @@
+"""Keeps a machine from existing twice: a recreate needs every earlier instance of its identity to be gone.
+
+| the ledger has                                             | because                                        |
+|------------------------------------------------------------|------------------------------------------------|
+| such an instance that is not deleted, also a lost one      | it runs, or can be started or evacuated        |
+| a deleted one whose domain no node has removed             | its host may be on (`addresses.is_gone`)       |
+| a node that reports the domain of a deleted one            | it has returned                                |
+| a node that has not answered since a restore or a rebuild  | it may have an instance that the ledger lacks  |
+
+All instances of an identity have one namespace, whose row orders the recreates.
+"""
+
+from sqlalchemy import Connection
+
+from fleet.ledger.backup import loading
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Source, Sql
+from fleet.ledger.networks import old_copies, unknown_guests
+from fleet.ledger.networks.addresses import is_gone
+from fleet.ledger.nodes import surveys
+from fleet.ledger.nodes.surveys import SurveyState
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.instances import NewInstance
+from fleet.model.errors import Conflict
+from fleet.model.lifecycle import InstanceState
+from fleet.names import qualified
+
+_COLUMNS = f"SELECT i.uuid, i.namespace, i.name, i.state, {is_gone('i.uuid')} AS is_gone FROM instances i"
+BEARERS = Sql(f"{_COLUMNS} WHERE i.uuid = :identity UNION ALL {_COLUMNS} WHERE i.identity_uuid = :identity")
+
+
+def require_complete_ledger(db: Database) -> None:
+    """Raise Conflict while a node may have guests that the ledger lacks. Tenants read this, so it names no node."""
+    is_open = any(node.survey is SurveyState.DUE or node.rivals for node in surveys.unfinished(db))
+    if is_open or loading.read(db).was_loaded or unknown_guests.AWAITED.all(db):
+        raise Conflict(
+            "the ledger was restored or rebuilt, and a node may still run this guest without its knowledge; "
+            "the admin must run `fleet ctl rebuild-ledger` while all nodes answer, or remove those that are gone",
+            state="awaits_rebuild",
+        )
+
+
+def require_free(source: Source, identity_uuid: str, last_uuid: str | None = None) -> None:
+    """Raise Conflict if a guest of this identity exists or may run. Retention may have removed `last_uuid`."""
+    bearers = BEARERS.all(source, identity=identity_uuid)
+    for row in bearers:
+        if not row["is_gone"]:
+            instance = f"{qualified(row['namespace'], row['name'])} ({row['uuid']})"
+            raise Conflict(_problem(instance, row["state"]), state="original_exists", instance_uuid=row["uuid"])
+    known = {identity_uuid, last_uuid, *(row["uuid"] for row in bearers)}
+    for uuid in old_copies.reported(source) & known:
+        problem = f"a node still has the domain of the deleted instance {uuid}"
+        remedy = "the admin finds it with `fleet ctl audit-domains`"
+        raise Conflict(f"{problem}; {remedy}", state="original_exists", instance_uuid=uuid)
+
+
+def reserve(conn: Connection, new: NewInstance) -> None:
+    """Raise Conflict, or keep the identity free until the transaction ends."""
+    assert new.request.identity is not None
+    namespaces.TOUCH.run(conn, name=new.namespace)
+    require_free(conn, new.request.identity.uuid)
+
+
+def _problem(instance: str, state: str) -> str:
+    if state == InstanceState.DELETED:
+        return (
+            f"instance {instance} is deleted, but its guest may still run: its node has not removed the domain. "
+            "That node must return, or the admin must remove it, and lift its block if `fleet node blocks` lists one"
+        )
+    if state == InstanceState.DELETING:
+        return f"instance {instance} is still being deleted; try again when that has ended"
+    if state == InstanceState.LOST:
+        return f"instance {instance} is lost, and its guest may still run; the admin can evacuate its node"
+    return (
+        f"the guest still exists, as instance {instance}; give it the snapshot with `fleet instance restore`, "
+        "delete it first, or make a copy with `fleet instance create --snapshot`"
+    )

@@ -1,0 +1,55 @@
+"""What a snapshot saves of its instance, besides the disks."""
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.errors import FleetError
+from fleet.model.features import Feature
+from fleet.model.identity import Identity, cloud_init_id
+from fleet.model.interfaces import guest_macs
+from fleet.model.lifecycle import Origin
+from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
+from fleet.model.stored_request import only_fields
+from fleet.names import qualified
+from fleet.services.disk_snapshots import catalogue
+
+
+def of(instance: InstanceView) -> SavedGuest:
+    """The sizes are those of its next start, because a recreated guest boots."""
+    request = only_fields(instance.request, SAVED_FIELDS)
+    request["name"] = instance.name
+    request["cpus"] = instance.sizes.target.cpus
+    request["memory_mb"] = instance.sizes.target.memory_mb
+    request["identity"] = _identity_of(instance).model_dump(exclude_defaults=True)
+    lacks_user_data = instance.lost_user_data_sha256 is not None
+    return SavedGuest(request=request, protected=instance.protected, lacks_user_data=lacks_user_data)
+
+
+def copy_warnings(db: Database, namespace: str, reference: str) -> tuple[str, ...]:
+    """Tell a plain create from this snapshot what it leaves behind."""
+    try:
+        snapshot = catalogue.find(db, reference, namespace)
+    except FleetError:  # it has just been deleted
+        return ()
+    if not saved_guests.exists(db, snapshot.uuid):
+        return ()
+    copy = f"this is a copy of {snapshot.instance_name}, without its settings, addresses and snapshot schedule"
+    command = f"fleet instance recreate --snapshot {qualified(namespace, snapshot.name)}"
+    return (f"{copy}; `{command}` brings a deleted guest back with them",)
+
+
+def _identity_of(instance: InstanceView) -> Identity:
+    inherited = instance.request.get("identity", {})
+    macs = inherited.get("macs", {})
+    if not inherited and Feature.ADDRESSES not in instance.guest.get("features", ()):
+        # compat(0.1.0): the MAC addresses of its guests do not follow from the request.
+        reported = guest_macs(
+            instance.uuid, instance.request, instance.guest, adopted=instance.origin is Origin.ADOPTED
+        )
+        macs = {str(slot): mac for slot, mac in enumerate(reported)}
+    return Identity(
+        uuid=inherited.get("uuid", instance.uuid),
+        cloud_init_id=cloud_init_id(instance.uuid, instance.request),
+        host_name=instance.guest.get("host_name") or inherited.get("host_name") or instance.name,
+        macs=macs,
+    )

@@ -1,0 +1,151 @@
+"""Bringing a deleted guest back from a snapshot. It is a create, whose request comes from the saved settings."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Plan
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import identities
+from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.ceilings import lowered_limits
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.errors import AddressTaken, Conflict, NameTaken
+from fleet.model.identity import Identity
+from fleet.model.node import NodeState
+from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
+from fleet.model.stored_request import StoredRequest, only_fields
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.operations.creation.new_instance import Created, Creation, place_new, prepare, replayed
+from fleet.services.operations.creation.recreated_networks import RecreatedNetworks
+from fleet.services.operations.engine.submit import TRIES_MAX
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
+
+
+@dataclass(frozen=True, slots=True)
+class Recreation:
+    new: Creation
+    not_restored: list[str]  # each names a setting, and says why
+
+
+@dataclass(frozen=True, slots=True)
+class Recreated:
+    created: Created
+    name: str
+    not_restored: list[str]
+
+
+def recreate(
+    ctx: Context,
+    snapshot: DiskSnapshot,
+    *,
+    name: str | None = None,
+    is_admin: bool,
+    retry_key: RetryKey | None = None,
+    by: str = "",
+) -> Recreated | Refusal:
+    """`name` replaces the instance's own, which another instance may have by now."""
+
+    def make(keyed: Keyed | None) -> Recreated | Refusal:
+        for _ in range(TRIES_MAX):
+            try:
+                return _place(ctx, snapshot, prepared(ctx, snapshot, name=name, is_admin=is_admin, keyed=keyed), by)
+            except AddressTaken:  # just now, so the next round does without it; the error names a foreign instance
+                continue
+        raise Conflict("other instances keep taking the addresses of this guest; try again")
+
+    return once(ctx.database, retry_key, make, lambda first: _replayed(ctx, first))
+
+
+def prepared(
+    ctx: Context, snapshot: DiskSnapshot, *, name: str | None, is_admin: bool, keyed: Keyed | None = None
+) -> Recreation:
+    """Return the new instance before its placement, or raise what no node can change. Nothing is reserved."""
+    db = ctx.database
+    namespace = snapshot.namespace
+    catalogue.require_ready(snapshot)
+    if snapshot.is_imported:
+        problem = f"snapshot {snapshot.name} is imported, and knows no guest"
+        raise Conflict(f"{problem}; use `fleet instance create --snapshot`", state="imported")
+    saved = saved_guests.get(db, snapshot.uuid)
+    not_restored = _never_saved(snapshot, saved)
+    saved = saved or _guessed(snapshot)
+    request = parse_stored_request({**only_fields(saved.request, SAVED_FIELDS), "snapshot": snapshot.uuid})
+    assert request.identity is not None
+    identities.require_complete_ledger(db)
+    identities.require_free(db, request.identity.uuid, snapshot.instance_uuid)
+
+    networks = RecreatedNetworks(ctx=ctx, namespace=namespace, is_admin=is_admin)
+    request = networks.applied_to(request)
+    not_restored += networks.not_restored
+    lowered = lowered_limits(request, ctx.namespace_limits.ceilings(namespace))
+    for limit, ceiling in lowered.items():
+        not_restored.append(f"{limit} {getattr(request, limit) or 'unlimited'}: the namespace's ceiling is {ceiling}")
+    if _has_lost_pin(ctx, request):
+        not_restored.append("its pin: that node is removed or missing")
+        request = request.model_copy(update={"placement": request.placement.model_copy(update={"node": None})})
+    # The cluster's defaults do not apply: a value that the saved request leaves out was the guest's own.
+    values = {**lowered, "name": name or request.name, "unique_name": True}
+    completed, image = catalogue.completed_request(db, namespace, request.model_copy(update=values))
+    try:
+        new = prepare(ctx, namespace, completed, image, keyed)
+    except NameTaken as error:
+        raise NameTaken(f"{error.detail}; rename it, or give this guest another name", **error.extra) from None
+    return Recreation(replace(new, instance=replace(new.instance, protected=saved.protected)), not_restored)
+
+
+def _never_saved(snapshot: DiskSnapshot, saved: SavedGuest | None) -> list[str]:
+    lacking = [f"the data of disk {disk.name}: the snapshot leaves it out" for disk in snapshot.left_out]
+    if saved is None:
+        settings = "its networks, addresses, tags, rules, limits, SSH keys, user data and snapshot schedule"
+        return [f"{settings}: an earlier release has taken the snapshot, and saved no settings", *lacking]
+    if saved.lacks_user_data:
+        lacking.append("its user data: the ledger had lost it when the snapshot was taken")
+    unknown = sorted(saved.request.keys() - SAVED_FIELDS)
+    return lacking + [f"{field}: only a later release knows this setting" for field in unknown]
+
+
+def _guessed(snapshot: DiskSnapshot) -> SavedGuest:
+    """compat(0.4.0): its snapshots have only a name and sizes. The disk may have addresses that are no longer its."""
+    identity = Identity(uuid=snapshot.instance_uuid, cloud_init_id=snapshot.instance_uuid, renews_network=True)
+    request = StoredRequest(
+        name=snapshot.instance_name, cpus=snapshot.cpus, memory_mb=snapshot.memory_mb, identity=identity.model_dump()
+    )
+    return SavedGuest(request=request)
+
+
+def _has_lost_pin(ctx: Context, request: PlacementRequest) -> bool:
+    if request.placement.node is None:
+        return False
+    node = node_registry.get(ctx.database, request.placement.node)
+    return node is None or node.state is NodeState.MISSING
+
+
+def _place(ctx: Context, snapshot: DiskSnapshot, recreation: Recreation, by: str) -> Recreated | Refusal:
+    new = recreation.new
+    name = new.instance.request.name
+    payload = {
+        "snapshot": snapshot.uuid,
+        "name": snapshot.name,
+        "instance": snapshot.instance_uuid,
+        "not_restored": recreation.not_restored,
+    }
+    event = Event("instance", new.uuid, "instance recreate requested", payload, by=by)
+
+    def make_plan(on: Candidate) -> Plan:
+        plan = new.plan(on)
+        kept = {"created": new.response(on.node).kept(), "name": name, "not_restored": recreation.not_restored}
+        return replace(plan, key=(new.keyed, kept) if new.keyed else None, events=(event, *plan.events))
+
+    created = place_new(ctx, new, make_plan)
+    return created if isinstance(created, Refusal) else Recreated(created, name, recreation.not_restored)
+
+
+def _replayed(ctx: Context, first: Mapping[str, Any]) -> Recreated:
+    return Recreated(replayed(ctx, first["created"]), first["name"], first["not_restored"])

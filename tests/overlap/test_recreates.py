@@ -1,0 +1,51 @@
+"""A recreate, while the original or another recreate may still run."""
+
+import pytest
+
+from fleet.model.errors import Conflict
+from tests.overlap.runs import simulated_world
+from tests.overlap.scripted import do
+from tests.overlap.settling import settle, settle_and_check
+
+TAKEN = "node n1; create a; run n1 a.create; node n2; snapshot a; run n1 a.snapshot; snapshot a; run n1 a.snapshot"
+DELETED = "delete a; run n1 a.delete"
+
+
+@pytest.fixture
+def world():
+    with simulated_world() as world:
+        do(world, TAKEN)
+        yield world
+
+
+def test_second_snapshot_makes_no_twin(world):
+    do(world, f"{DELETED}; recreate b a.1")
+
+    with pytest.raises(Conflict, match="still exists"):
+        do(world, "recreate c a.2")
+    assert set(settle_and_check(world)) == {"b"}
+
+
+def test_guest_that_was_deleted_on_a_dead_node_returns_after_that_node(world):
+    do(world, "power_off n1; evacuate n1; lead; lead; delete a")
+
+    with pytest.raises(Conflict, match="may still run"):
+        do(world, "recreate b a")
+    do(world, "power_on n1")
+    settle(world)
+    do(world, "recreate b a")
+    assert set(settle_and_check(world)) == {"b"}
+
+
+def test_ledger_that_has_lost_a_recreate_allows_no_second(world):
+    do(world, f"{DELETED}; back_up; recreate b a")
+    settle(world)
+    do(world, "restore_ledger")
+
+    with pytest.raises(Conflict, match="rebuild-ledger"):
+        do(world, "recreate c a")
+    do(world, "rebuild_ledger")
+    settle(world)
+    with pytest.raises(Conflict, match="still exists"):
+        do(world, "recreate c a")
+    assert set(settle_and_check(world)) == {"b"}
