@@ -62,5 +62,5 @@ async def download_range(
     count: RangeCount,
 ) -> Response:
     span = range(offset, offset + count)
-    read = partial(read_range, _scope(ctx, caller), Lease(uuid, lease), disk_name=disk, sha256=sha256, span=span)
+    read = partial(read_range, node_scope(ctx, caller), Lease(uuid, lease), disk_name=disk, sha256=sha256, span=span)
     return Response(await run_sync(read, limiter=_threads), media_type=BINARY)
