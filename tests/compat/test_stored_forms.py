@@ -32,6 +32,7 @@ FORMS: dict[str, type[StoredForm]] = {
     "fork": operation_params.ForkParams,
     "migrate": operation_params.MigrationParams,
     "move_disk": operation_params.DiskMoveParams,
+    "revive": operation_params.RevivalParams,
     "repair_disks": operation_params.RepairParams,
     "rescue": operation_params.RescueParams,
     "resize": operation_params.ResizeParams,

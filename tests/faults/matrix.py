@@ -21,6 +21,7 @@ from tests.faults.broken_host import LeaveNetwork, LeaveStorage
 from tests.faults.ceph_level import Block, LiftBlock
 from tests.faults.cluster import DESTINATION, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
+from tests.faults.revival import Revive
 from tests.faults.scenarios import (
     AutoEvacuate,
     AutoReturn,
@@ -191,6 +192,11 @@ STEPS: Final = (
     Step(Restore, "worker_after_hypervisor_replace_disk", also="node"),
     Step(Restore, "worker_before_settle_restore_commit", also="mariadb"),
     Step(Restore, "worker_after_settle_restore"),
+    Step(Revive, "worker_after_revive_mark", also="api"),
+    Step(Revive, "worker_after_hypervisor_install_disk", also="node"),
+    Step(Revive, "worker_before_hypervisor_revive", also="libvirtd"),
+    Step(Revive, "worker_after_hypervisor_revive", also="node"),
+    Step(Revive, "worker_before_settle_revive_commit", also="mariadb"),
     Step(CreateFromSnapshot, "worker_after_hypervisor_install_disk", also="node"),
     Step(EvacuateWithRestore, "worker_after_hypervisor_install_disk", DESTINATION, also="node"),
     Step(CreateGroup, "place_after_decide", guest=""),

@@ -257,6 +257,10 @@ class HostDisks(Hypervisor):
         for folder in self._shared_folders(uuid, pools).values():
             folder.domain_marks.add(self.name)
 
+    def surviving_disks(self, uuid, disks):
+        self.require_online(*(disk.pool for disk in disks))
+        return {disk.name for disk in disks if self.file(uuid, disk)}
+
     def stored_data_disks(self, uuid, pools):
         self.require_online(*pools)
         files = [(pool, name) for pool in pools for name in self.pools[pool].files(uuid) if name != ROOT]

@@ -164,6 +164,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.IDENTITY,
                 Feature.MIGRATION_LIMITS,
                 Feature.END_GUESTS,
+                Feature.REVIVE,
             ),
             updates=True,
         )

@@ -103,6 +103,22 @@ RECREATES = Theme(
     weights={"recreate": 15, "back_up": 1, "restore_ledger": 0.5, "rebuild_ledger": 0.5},
     promptness=(0.3, 0.7, 1),
 )
+REINSTALLED_HOSTS = replace(
+    DATA_DISKS,
+    subject={
+        "snapshot": 3,
+        "power": 0.5,
+        "migrate": 0.7,
+        "delete": 0.3,
+        "cancel": 1,
+        "disturb": 1,
+        "power_off": 0.3,
+        "remove_lost": 1,
+        "kill_worker": 1,
+    },
+    weights={"create_with_disks": 2, "reinstall": 3, "restore_guests": 10, "lose_pool": 0.5},
+    promptness=(0.3, 0.7),
+)
 _BY_LAST_DIGIT = (
     HARDWARE,
     DATA_DISKS,
@@ -122,6 +138,8 @@ def theme_of(seed: int) -> Theme:
         return RESCUES
     if seed % 80 == 23:
         return RECREATES
+    if seed % 80 == 64:
+        return REINSTALLED_HOSTS
     if seed % 80 == 3:
         return NETWORKS
     if seed % 40 == 33:

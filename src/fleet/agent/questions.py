@@ -13,6 +13,7 @@ from fleet.agent.domain_reports import measured_domains
 from fleet.agent.unblocking import Unblocker
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
+from fleet.model.disks import disks_from_json
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.questions import ANSWER_SECONDS, Message
@@ -45,6 +46,8 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
             return unblocker.end_guests(question["end_guests"])
         if "leftovers" in question:
             return leftovers.answer(drivers(question["node"]), question)
+        if "surviving_disks" in question:
+            return _surviving_disks(drivers(question["node"]), question)
         if "switch_signs" in question:
             return _switch_signs(drivers(question["node"]), question)
         if "console" in question:
@@ -68,6 +71,11 @@ def _migration(driver: Hypervisor, question: Message) -> Message:
 def _switch_signs(driver: Hypervisor, question: Message) -> Message:
     uuid = str(UUID(question["switch_signs"]))  # it becomes a part of a path
     return {"signs": asdict(driver.switch_signs(uuid, question["disk"], question["pool"]))}
+
+
+def _surviving_disks(driver: Hypervisor, question: Message) -> Message:
+    uuid = str(UUID(question["surviving_disks"]))  # it becomes a part of a path
+    return {"names": sorted(driver.surviving_disks(uuid, disks_from_json(question["disks"])))}
 
 
 def _load(blobs_path: str, question: Message) -> Message:

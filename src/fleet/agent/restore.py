@@ -1,5 +1,6 @@
 """Giving a guest the disks of a snapshot: in place of its own, or before it is created or evacuated."""
 
+from collections.abc import Callable
 from functools import partial
 
 from fleet.agent import safeguard, update
@@ -70,12 +71,14 @@ def _mark_replacing(attempt: OperationAttempt) -> None:
     attempt.fault("worker_after_restore_mark")
 
 
-def install_for_create(attempt: OperationAttempt, spec: DomainSpec, definition: Definition) -> None:
+def install_for_create(
+    attempt: OperationAttempt, spec: DomainSpec, definition: Definition, before_swap: Callable[[], None] | None = None
+) -> None:
     """Download the disks of a future domain, if it has a snapshot. The operation has no slot meanwhile."""
     if definition.snapshot is None:
         return
     attempt.worker.free_slot()
-    with disk_source(attempt, definition, attempt.renew_lease, attempt.cancelled) as source:
+    with disk_source(attempt, definition, before_swap or attempt.renew_lease, attempt.cancelled) as source:
         attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
     attempt.fault("worker_after_hypervisor_install_disk")
     attempt.take_slot()

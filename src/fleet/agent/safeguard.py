@@ -5,7 +5,7 @@
 | the domain's record          | it has a later revision than the ledger, or is protected          |
 | markers in a shared folder   | another node has marked the folder, or this node lacks the domain |
 | the domains of other nodes   | a delete finds no domain, a create is late, or it evacuates       |
-|                              | a guest starts because its host has booted                        |
+|                              | a guest starts because its host has booted, or is revived         |
 | QEMU's lock, or a watcher    | never: the driver refuses by itself                               |
 
 Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
@@ -61,6 +61,12 @@ def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_
     is_in_doubt = any(markers.values()) if has_domain else bool(markers) or expects_domain or leased.is_late_create
     if is_in_doubt:
         _stop_if(attempt.call(safeguard.check_other_nodes, markers, has_domain=has_domain))
+
+
+def require_no_other_domain(attempt: OperationAttempt, pools: Collection[str]) -> None:
+    """Stop the revival of a guest that another node has."""
+    markers = attempt.driver.foreign_markers(attempt.instance_uuid, pools)
+    _stop_if(attempt.call(safeguard.check_other_nodes, markers, has_domain=False))
 
 
 def require_lost(attempt: OperationAttempt) -> None:

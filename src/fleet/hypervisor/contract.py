@@ -438,6 +438,10 @@ class Hypervisor(Protocol):
         """Show the other nodes of these pools, through `foreign_markers`, that this node has the domain."""
         return
 
+    def surviving_disks(self, uuid: str, disks: Sequence[Disk]) -> Collection[str]:
+        """Return the names of those disks of a guest without a domain that have a volume in their pool."""
+        return ()
+
     def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
         """Return the data disks that have a file in the guest's folders, defined or not. Their sizes are 0."""
         return ()

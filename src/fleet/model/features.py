@@ -18,6 +18,7 @@ class Feature(StrEnum):
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     INCREMENTS = "increments"  # installs a disk that is stored as a chain of increments
+    REVIVE = "revive"  # makes a guest anew from the disks that it still has, and a snapshot
     ATTACH = "attach"
     RESCUE = "rescue"  # boots a guest from a temporary disk
     HARD_REBOOT = "hard_reboot"

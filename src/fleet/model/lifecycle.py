@@ -47,6 +47,7 @@ class OperationKind(StrEnum):
     SLEEP = "sleep"
     SNAPSHOT = "snapshot"
     RESTORE = "restore"  # replaces the disk with a snapshot
+    REVIVE = "revive"  # makes a guest anew whose domain is gone
     ADD_DISK = "add_disk"
     RESIZE_DISK = "resize_disk"
     REMOVE_DISK = "remove_disk"

@@ -16,6 +16,7 @@ from fleet.model.operation_params import (
     PowerParams,
     ResizeParams,
     RestoreParams,
+    RevivalParams,
 )
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause, cut_warning
@@ -148,7 +149,9 @@ class StoredOperation:
 
     @property
     def only_disks(self) -> list[str] | None:
-        """Of a restore or an evacuation that installs only a part of its snapshot."""
+        """Of a restore, a revival or an evacuation that installs only a part of its snapshot."""
+        if self.kind is OperationKind.REVIVE:
+            return RevivalParams.of(self.params).only_disks
         if self.kind is OperationKind.RESTORE:
             return RestoreParams.of(self.params).only_disks
         return EvacuationParams.of(self.params).only_disks if self.kind is OperationKind.EVACUATE else None

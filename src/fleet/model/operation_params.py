@@ -73,6 +73,17 @@ class RestoreParams(DestructiveParams):
 
 
 @dataclass(frozen=True, kw_only=True)
+class RevivalParams(StoredForm):
+    """The disks that it does not name have survived."""
+
+    snapshot: str | None = None
+    only_disks: list[str] | None = None  # they come from the snapshot
+    new_disks: list[str] | None = None  # they come empty, and a root disk from its image
+    starts: bool = False
+    removed_node: str | None = None  # the guest was there, and that node may not be blocked in Ceph yet
+
+
+@dataclass(frozen=True, kw_only=True)
 class RepairParams(StoredForm):
     unconfirmed: Sequence[str]  # the names of the disks
 

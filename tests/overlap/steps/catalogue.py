@@ -16,12 +16,25 @@ from tests.overlap.steps import (
     operators,
     reconciler,
     rescues,
+    revivals,
     snapshots,
 )
 from tests.overlap.steps.base import REGISTERED
 
 # A seed draws steps by their position, which must not depend on the order of imports.
-SUBJECTS = (instances, snapshots, hardware, data_disks, operators, backups, reconciler, nodes, groups, rescues)
+SUBJECTS = (
+    instances,
+    snapshots,
+    hardware,
+    data_disks,
+    operators,
+    backups,
+    reconciler,
+    nodes,
+    groups,
+    rescues,
+    revivals,
+)
 STEPS = {
     name: step for subject in SUBJECTS for name, step in REGISTERED.items() if step.run.__module__ == subject.__name__
 }

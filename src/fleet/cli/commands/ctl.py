@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -497,6 +497,57 @@ def rebuild_ledger(
     else:
         _print_domains(cli.output, rows, columns, "instances to restore", found.unanswered)
     if found.unanswered or any(row["result"] == "skipped" for row in (*rows, *snapshots)):
+        raise Exit(REFUSED)
+
+
+@app.command()
+def restore_guests(
+    cli: CliContext,
+    instances: Annotated[
+        list[str] | None, Argument(metavar="[INSTANCE]...", help="Only these; a uuid, NAMESPACE/NAME or a name")
+    ] = None,
+    *,
+    node: Annotated[list[str] | None, node_option("Only the guests of this node; can be repeated")] = None,
+    snapshot: Annotated[str | None, Option(help="For one instance: use this snapshot, not the last good one")] = None,
+    rebuild: Annotated[bool, Option("--rebuild", help="Make disks anew that no snapshot has; needs INSTANCE")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only list what would happen to each guest and disk")] = False,
+    yes: Annotated[bool, Option("--yes", help="Skip the confirmation")] = False,
+    timeout: Annotated[int | None, Option(min=0, metavar="SECONDS", help="Stop waiting; the work goes on")] = None,
+    config: Config = None,
+) -> None:
+    """Bring back the guests that their nodes lack, from the disks that have survived and the last good snapshots.
+
+    Safe to repeat and to interrupt. Exits 1 if a guest is still missing.
+    """
+    from fleet import bootstrap
+    from fleet.cli import restore_guests as restoring
+    from fleet.ledger.nodes import node_registry
+    from fleet.model.errors import NodeNotFound
+    from fleet.services.audit.revival import Order
+
+    if snapshot is not None and len(instances or ()) != 1:
+        raise Misused("--snapshot needs exactly one instance")
+    if rebuild and not instances:
+        raise Misused("--rebuild gives up data, so it needs the names of the instances")
+    with _control_context(config) as control:
+        database = control.database
+        ctx = replace(bootstrap.with_parts(settings_of(config), database, control.wake, {}), ask=control.ask)
+        for name in node or ():
+            if node_registry.get(database, name, deleted=True) is None:
+                raise NodeNotFound(f"there is no node {name}")
+        order = Order(
+            uuids=[restoring.uuid_of(database, reference) for reference in instances or ()],
+            nodes=node or (),
+            snapshot=snapshot,
+            rebuild=rebuild,
+            dry_run=dry_run,
+            by=operator(),
+        )
+        if not dry_run and not yes:
+            order = restoring.confirmed(ctx, order, cli.output)
+        revivals = restoring.run(ctx, order, timeout)
+    restoring.report(cli.output, revivals)
+    if not restoring.is_complete(revivals):
         raise Exit(REFUSED)
 
 

@@ -204,6 +204,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
+            features.append(Feature.REVIVE)
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -601,6 +602,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
         return self._data_disks.attach_disks(uuid)
+
+    def surviving_disks(self, uuid: str, disks: Sequence[Disk]) -> Collection[str]:
+        return self._data_disks.surviving_disks(uuid, disks)
 
     def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
         return self._data_disks.stored_data_disks(uuid, pools)

@@ -284,6 +284,10 @@ class SimulatedHypervisor(Hypervisor):
         state = read_state(self.path)
         return {uuid: sizes for uuid in state.domains if (sizes := state.disk_sizes(uuid))}
 
+    def surviving_disks(self, uuid: str, disks: Sequence[Disk]) -> Collection[str]:
+        """A simulated root disk is a part of its domain, and goes with it."""
+        return read_state(self.path).data_files.get(uuid, {}).keys() & {disk.name for disk in disks}
+
     def add_disk(self, uuid: str, disk: Disk) -> bool:
         with self._call("add_disk") as state:
             if state.get(uuid).disk_named(disk.name) is None:

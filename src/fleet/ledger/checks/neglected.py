@@ -30,10 +30,15 @@ LOST = Sql(f"""
         AND NOT EXISTS (SELECT 1 FROM tasks t WHERE t.state = 'running' AND t.node = n.name AND {IS_OF_BROKEN_HOST})
 """)
 # A create that has not succeeded is a failed operation, or was cancelled on purpose.
-GONE = Sql(f"""
-    SELECT {_NAMES} FROM {_BY_STATE}
-    WHERE i.state = 'error' AND NOT EXISTS (SELECT 1 FROM operations o FORCE INDEX (ix_operations_instance_uuid)
-        WHERE o.instance_uuid = i.uuid AND o.kind IN ('create', 'fork') AND o.state <> 'done')
+_WAS_CREATED = """NOT EXISTS (SELECT 1 FROM operations o FORCE INDEX (ix_operations_instance_uuid)
+    WHERE o.instance_uuid = i.uuid AND o.kind IN ('create', 'fork') AND o.state <> 'done')"""
+GONE = Sql(f"SELECT {_NAMES} FROM {_BY_STATE} WHERE i.state = 'error' AND {_WAS_CREATED}")
+# An evacuation completes a create whose operation the fence has ended, and the node then reports the guest.
+WITH_GUEST = Sql(f"""
+    SELECT i.uuid, i.state, n.name AS node FROM {_BY_STATE}
+    WHERE i.state IN ('running', 'stopped', 'error', 'lost') AND JSON_EXTRACT(i.request, '$.external') IS NULL
+        AND (i.state IN ('running', 'stopped') OR LENGTH(i.guest) > 2 OR {_WAS_CREATED})
+    ORDER BY i.namespace, i.name, i.uuid
 """)
 WAITING_STARTS = Sql(f"""
     SELECT DISTINCT {_NAMES} FROM operations o FORCE INDEX (ix_operations_state_created_at)
@@ -60,6 +65,18 @@ class ClosedNode:
     scheduling: str
     is_automatic: bool  # see `nodes/cordons.py`
     is_missing: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExpectedGuest:
+    uuid: str
+    state: str
+    node: str  # it may have been removed
+
+
+def expected_guests(db: Database) -> list[ExpectedGuest]:
+    """Return the instances that have or had a guest."""
+    return WITH_GUEST.load(ExpectedGuest, db)
 
 
 def closed_nodes(db: Database) -> list[ClosedNode]:

@@ -104,6 +104,25 @@ FEATURES: Final = (
         remedy="take a snapshot and delete the instance; create it from the snapshot after the rollback",
     ),
     _Feature(
+        since="r0034",
+        name="stored revivals",  # an earlier release cannot list the operations of such an instance
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.kind = 'revive' AND o.finished_at IS NOT NULL ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy=PREPARE,
+        forget=Sql("DELETE FROM operations WHERE kind = 'revive' AND finished_at IS NOT NULL"),
+    ),
+    _Feature(
+        since="r0034",
+        name="an unfinished revival",
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ('pending', 'running') AND o.kind = 'revive' ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="wait for its operation, or cancel it",
+    ),
+    _Feature(
         since="r0033",
         name="a task that takes guests off a broken host",  # an earlier release would take the live node for fenced
         users=Sql(f"""

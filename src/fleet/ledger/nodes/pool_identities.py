@@ -3,11 +3,12 @@
 A row says which pool was last accepted from a node. It also holds while that pool is offline.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from sqlalchemy import Connection
 
+from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each
 from fleet.ledger.nodes import offered_pools
 from fleet.model.pool_identity import IdentifiedPool, conflict
@@ -36,6 +37,13 @@ STORE = Sql(f"""
     {{or_update}} {each("# = :#", _FACTS)}
 """)
 FORGET = Sql("DELETE FROM pool_identities WHERE node_id = :node_id AND name = :name")
+FORGET_STORAGES = Sql("DELETE FROM pool_identities WHERE storage IN :storages")
+
+
+def forget_storages(db: Database, storages: Collection[str]) -> None:
+    """The next node that brings such a storage online decides its identity."""
+    if storages:
+        db.unit(lambda conn: FORGET_STORAGES.run(conn, storages=storages))
 
 
 def checked(

@@ -32,6 +32,7 @@ from fleet.services.base.features import require_feature
 from fleet.services.operations.changes.resize import record_sizes, require_plausible
 from fleet.services.operations.engine.submit import submit
 from fleet.services.recovery import disk_switches
+from fleet.services.recovery.loss import facts_without_domain
 from fleet.services.recovery.moves_in_doubt import FOUND
 
 ABSENT: Final = "charge released: the node has no such domain"
@@ -103,7 +104,9 @@ def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, 
             if other.reported.get(entry.uuid) == DifferenceKind.CHARGED_ELSEWHERE:
                 remedy = "the admin can record that with `fleet ctl rebuild-ledger`"
                 error = f"its domain is not on node {node.name}, but node {other.name} reports it; {remedy}"
-        change = replace(change, to_state=InstanceState.ERROR, error=error, guest={})
+        instance = instances.get(ctx.database, entry.uuid)
+        facts = facts_without_domain(instance) if instance else {}
+        change = replace(change, to_state=InstanceState.ERROR, error=error, guest=facts)
     events = events_of(node, entry.uuid, ABSENT, {"node": node.name}, by)
     return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
 

@@ -90,7 +90,7 @@ def _is_missing_on_its_node(operation: HeldOperation, instance: InstanceView) ->
     return now is not None and now.state in POWERED and now.node_id == instance.node_id
 
 
-@operation_call("safeguard.other_nodes", OperationKind.CREATE, *DESTRUCTIVE_KINDS, lane=Lane.SLOW)
+@operation_call("safeguard.other_nodes", OperationKind.CREATE, OperationKind.REVIVE, *DESTRUCTIVE_KINDS, lane=Lane.SLOW)
 def check_other_nodes(
     operation: HeldOperation, marks: Mapping[str, Sequence[str]], *, has_domain: bool
 ) -> WorkResult | None:
@@ -186,13 +186,14 @@ def _possible_hosts(
 ) -> list[ComparedNode]:
     """A guest with local disks can be on any node. Its delete would remove no disk, but leave it without an owner."""
     node_id = operation.leased.node_id
-    if shared_pools:
+    is_revival = operation.leased.kind is OperationKind.REVIVE  # its guest may have moved to local disks
+    if shared_pools and not is_revival:
         return nodes_sharing(operation.db, node_id, shared_pools)
     others = [node for node in observed_domains.nodes(operation.db) if node.node_id != node_id]
     hypervisors = [node for node in others if node.backend not in WITHOUT_DRIVER]
     if operation.leased.kind is OperationKind.CREATE and len(hypervisors) <= UNSUSPECTED_NODES_MAX:
         return hypervisors  # a comparison skips an instance with an open create
-    if instance is not None and instance.guest:
+    if is_revival or (instance is not None and instance.guest):
         return hypervisors  # no comparison may have seen the loss of this real guest yet
     return [node for node in others if operation.instance_uuid in node.reported]
 

@@ -42,7 +42,7 @@ def _find(db: Database) -> Iterator[Condition]:
             object=node,
             sentence=f"Node {node} no longer has the guest of {counted(len(names), 'instance')}: {listed(names)}.",
             next_step=f"`fleet instance show {names[0]}` gives the cause. "
-            "On a control host, `fleet ctl audit-domains` shows whether another node has the guest.",
+            "On a control host, `fleet ctl restore-guests --dry-run` shows how the guest can come back.",
         )
     waiting_starts = neglected.waiting_starts(db)
     in_maintenance = maintenance_nodes.in_maintenance(db) if waiting_starts else set()

@@ -63,7 +63,7 @@ class Kind:
 
 _NOTHING: Final = frozenset[OperationKind]()
 _ANYTHING: Final = frozenset(OperationKind)
-_WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACUATE}
+_WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACUATE, OperationKind.REVIVE}
 _POWER: Final = frozenset({OperationKind.START, OperationKind.STOP, OperationKind.REBOOT, OperationKind.SLEEP})
 _STOPPED: Final = frozenset({InstanceState.STOPPED})
 _NOT_MANAGED: Final = (Obstacle.EXTERNAL, Obstacle.ADOPTED)
@@ -279,6 +279,19 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         undo=undo.restore,
         waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
         instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
+    ),
+    OperationKind.REVIVE: Kind(
+        module="snapshots.revive",
+        accepts=Accepts(
+            verb="be brought back",
+            states=POWERED | {InstanceState.ERROR, InstanceState.LOST},  # its request proves that it has no domain
+            refused_by=frozenset({*_NOT_MANAGED, Obstacle.UNKNOWN_IMAGE, Obstacle.MIGRATION, Obstacle.DISK_MOVE}),
+            feature=Feature.REVIVE,
+        ),
+        cancel=Cancel.ANY_TIME,
+        undo=undo.nothing,  # the comparison of domains releases the charge, or finds the guest
+        waits_behind=_NOTHING,
+        instead_of_retry="its disks or its snapshots may have changed since; run `fleet ctl restore-guests` again",
     ),
     OperationKind.ADD_DISK: _disk_change("get a disk", *_NOT_MANAGED, Obstacle.RESCUE, Obstacle.DISK_MOVE),
     OperationKind.RESIZE_DISK: _disk_change("change a disk", *_NOT_MANAGED, *_DISKS_IN_FLUX),

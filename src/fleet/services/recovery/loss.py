@@ -1,7 +1,7 @@
 """What a lost instance keeps of its guest, so that an evacuation or its node's return can bring it back."""
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.capacity import rescues
 from fleet.ledger.db.database import Database
@@ -21,6 +21,7 @@ from fleet.services.operations.moves import evacuate
 from fleet.services.recovery import disk_switches
 
 LISTED_MAX: Final = 100  # operations of one instance
+_WAS_RUNNING: Final = "was_running"  # a fact, because `lost_from` is overwritten if the node dies afterwards
 _RESUMED_AS: Final = {SLEEPING: InstanceState.STOPPED, STALE_MEMORY: InstanceState.RUNNING}
 
 
@@ -33,10 +34,30 @@ def loss_of(instance: InstanceView, queue: Sequence[OperationView], error: str) 
         to_state=InstanceState.LOST,
         lost_from=wanted_state(instance, queue),
         error=error,
-        guest={name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}},
+        guest=_lasting_facts(instance),
         next_size=resize.unreported_sizes(instance, queue),
     )
     return rescues.marked_over(disk_switches.at_fence(lost, instance, queue), instance)
+
+
+def facts_without_domain(instance: InstanceView) -> dict[str, Any]:
+    """Return what an instance in `error` keeps of its guest, so that a revival makes the same guest."""
+    facts = _lasting_facts(instance)
+    if has_run_last(instance):
+        facts[_WAS_RUNNING] = True
+    return facts
+
+
+def has_run_last(instance: InstanceView) -> bool:
+    """Whether its guest was running when it disappeared."""
+    state = instance.lost_from if instance.state is InstanceState.LOST else wanted_state(instance, ())
+    if state == InstanceState.ERROR:
+        return _WAS_RUNNING in instance.guest
+    return state in {InstanceState.RUNNING, STALE_MEMORY}
+
+
+def _lasting_facts(instance: InstanceView) -> dict[str, Any]:
+    return {name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}}
 
 
 def rotation_after_loss(uuid: str, queue: Sequence[OperationView]) -> LeavingRotation | None:

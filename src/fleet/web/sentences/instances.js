@@ -33,6 +33,7 @@ const OPERATIONS = {
   remove_disk: "removal of a disk",
   move_disk: "move of a disk",
   repair_disks: "repair of the disks",
+  revive: "revival",
   end_rescue: "end of the rescue",
   clean: "clean-up",
 };
@@ -129,6 +130,9 @@ export const INSTANCES = {
     `The instance is back with its node${named(node)}${phrase(", and is ")(state)}`,
   "instance evacuated": ({ node, previous_node: source, method, data_lost: lost }) =>
     `The instance was evacuated${from(source)}${to(node)}${EVACUATIONS[method] ?? ""}${dataLost(lost)}`,
+  "instance revival requested": ({ node }) => `The guest is to be made anew${phrase(" on ")(node)}`,
+  "instance revived": ({ node, name }) =>
+    `The guest was made anew${phrase(" on ")(node)}${phrase(", from the snapshot ")(name)}`,
   "old disk kept after an evacuation": ({ path }) =>
     `The disk from before the evacuation was kept${phrase(" at ")(path)}, and fleet will not delete it`,
 

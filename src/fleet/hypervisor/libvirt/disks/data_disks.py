@@ -11,10 +11,11 @@ from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, LibvirtConn
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
-from fleet.model.disks import ROOT, Disk
+from fleet.model.disks import ROOT, Disk, pools_with_files
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled
 from fleet.model.progress import Cancelled, never
 from fleet.storage.guests import GuestStorage
+from fleet.storage.listings import shared_listings
 
 RELEASE_SECONDS: Final = 60.0
 # A booting guest misses the request. But on a native PCIe port, a second one within 5 s withdraws the first.
@@ -78,6 +79,13 @@ class DataDisks:
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
         return self.access.change(uuid, partial(disk_changes.attach, self.link.libvirt, storage=self.storage)) or ()
+
+    def surviving_disks(self, uuid: str, disks: Sequence[Disk]) -> Collection[str]:
+        pools = pools_with_files(disks)
+        self.access.finish_restore(uuid, pools)
+        volumes = self.storage.online(uuid, pools)
+        with file_errors("the guest's folder cannot be used", transient=True), shared_listings(anew=True):
+            return {disk.name for disk in disks if volumes[disk.pool].find(disk.name)}
 
     def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
         disks = []

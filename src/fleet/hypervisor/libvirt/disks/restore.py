@@ -64,7 +64,7 @@ class DiskInstall:
 
     def run(self, image: CachedFiles | None, progress: Progress, cancelled: Cancelled) -> None:
         """`image` is that of the stopped domain. None: there is no domain yet."""
-        if image is None and ROOT not in self.source.disks:
+        if image is None and ROOT not in self.source.disks and not self.spec.reused_disks:
             raise refused("the snapshot has no root disk")
         if unknown := sorted(self.source.disks.keys() - {disk.name for disk in self.spec.disks}):
             raise refused(f"the snapshot has disks that are not listed for {self.spec.name}: {', '.join(unknown)}")

@@ -107,7 +107,8 @@ HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' 
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
 READERS = Sql("""
     SELECT i.name FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
-    WHERE o.state IN ('pending', 'running') AND o.kind IN ('restore', 'evacuate') AND INSTR(o.params, :uuid) > 0
+    WHERE o.state IN ('pending', 'running') AND o.kind IN ('restore', 'evacuate', 'revive')
+        AND INSTR(o.params, :uuid) > 0
     UNION SELECT name FROM instances
     WHERE namespace = :namespace AND (state = 'creating' OR (state = 'lost' AND lost_from = 'creating'))
         AND INSTR(JSON_EXTRACT(request, '$.snapshot'), :uuid) > 0

@@ -72,7 +72,7 @@ def definition_of(
     record = record_of(instance)
     is_new = operation.leased.kind in {OperationKind.CREATE, OperationKind.FORK}
     machine = instance.guest.get("machine", "")
-    if operation.leased.kind in {OperationKind.CREATE, OperationKind.EVACUATE}:
+    if operation.leased.kind in {OperationKind.CREATE, OperationKind.EVACUATE, OperationKind.REVIVE}:
         machine = machine_choice.for_new_domain(operation.ctx, machine, operation.leased.node_id)
     spec = DomainSpec(
         uuid=instance.uuid,

@@ -15,7 +15,12 @@ START_WAIT_SECONDS_MAX: Final = 600  # a start has no deadline; NFS 4 keeps a de
 
 
 @operation_call(
-    "operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START, OperationKind.REBOOT, OperationKind.RESCUE
+    "operation.wait_for_lock",
+    OperationKind.EVACUATE,
+    OperationKind.START,
+    OperationKind.REBOOT,
+    OperationKind.RESCUE,
+    OperationKind.REVIVE,
 )
 def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
     """None: a start has waited for long enough, and must fail. An evacuation ends at its deadline instead."""

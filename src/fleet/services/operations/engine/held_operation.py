@@ -316,7 +316,7 @@ def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds, *, has_
         deadlines.renew(operation.db, operation.leased)
 
 
-@operation_call("operation.mark_creating", OperationKind.CREATE, OperationKind.EVACUATE)
+@operation_call("operation.mark_creating", OperationKind.CREATE, OperationKind.EVACUATE, OperationKind.REVIVE)
 def mark_creating(operation: HeldOperation, seconds: LeaseSeconds) -> None:
     """Record that the domain may exist from now on."""
     if not operations.heartbeat(operation.db, operation.leased, seconds, step=creating_step(operation.leased)):

@@ -2,7 +2,7 @@
 
 import codecs
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from enum import Enum, auto
 from typing import Final, TypeVar
 
@@ -37,6 +37,10 @@ class _ConsoleAnswer(BaseModel, defer_build=True):
 
 class _VariablesAnswer(BaseModel, defer_build=True):
     packed: Base64Bytes
+
+
+class _DisksAnswer(BaseModel, defer_build=True):
+    names: frozenset[str]
 
 
 class _DomainsAnswer(BaseModel, defer_build=True):
@@ -120,6 +124,13 @@ def ask_whole_domains(
         page = ask_node(ctx, node_id, question, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
+
+
+def ask_surviving_disks(ctx: NodeAccess, node: NodeView, instance: InstanceView) -> frozenset[str]:
+    """Return the names of the instance's disks that the node sees. Its worker needs `Feature.REVIVE`."""
+    disks = [asdict(disk) for disk in instance.disks]
+    question = {"node": node.name, "surviving_disks": instance.uuid, "disks": disks}
+    return ask_node(ctx, node.node_id, question, _DisksAnswer).names
 
 
 def worker_answers(ctx: Context, node: NodeView) -> bool:

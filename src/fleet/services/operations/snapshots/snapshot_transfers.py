@@ -10,7 +10,7 @@ from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation_params import RestoreParams
+from fleet.model.operation_params import RestoreParams, RevivalParams
 from fleet.model.units import MIB
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots import reading, verification
@@ -131,6 +131,8 @@ def _installed_by(operation: HeldOperation) -> str | None:
             return instance.request.get("snapshot")
         case OperationKind.RESTORE:
             return RestoreParams.of(leased.params).snapshot
+        case OperationKind.REVIVE:
+            return RevivalParams.of(leased.params).snapshot
         case OperationKind.EVACUATE:
             return evacuate.snapshot_of(leased, instance)
     return None

@@ -1,0 +1,143 @@
+"""The nodes on which a missing guest can come back, and the charge that it gets there.
+
+| its node                        | the guest goes to                                                             |
+|---------------------------------|-------------------------------------------------------------------------------|
+| has its charge, within limits   | that node, without a new admission                                            |
+| admits it                       | that node, whatever the rules of the instance say                             |
+| refuses it                      | any node that shares each disk that has survived, unless the guest is pinned  |
+| was removed                     | any node that sees all the disks that some node sees                          |
+"""
+
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry, pool_identities
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import operations
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.queue import migration
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.errors import Busy, Conflict
+from fleet.model.features import Feature
+from fleet.model.lifecycle import OperationKind
+from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.model.storage_pools import pools_in
+from fleet.services.audit.missing_guests import Census
+from fleet.services.base.context import Context
+from fleet.services.base.features import feature_refusal
+from fleet.services.operations.node.domain_search import PARALLEL_NODES
+from fleet.services.operations.node.node_queries import ask_surviving_disks
+from fleet.services.scheduling.reschedule import original_request
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """Nodes that see the same disks of a guest."""
+
+    nodes: Sequence[NodeView]
+    surviving: frozenset[str]
+
+
+def choices(ctx: Context, instance: InstanceView, census: Census) -> Iterator[Choice]:
+    """Yield the best choice first. The nodes of a later choice are asked only if the caller goes on."""
+    db = ctx.database
+    cleaning = {other.node for other in operations.all_open(db, instance.uuid) if other.kind is OperationKind.CLEAN}
+    home = node_registry.get(db, instance.node or "")
+    if home is None:
+        yield _without_home(ctx, instance, _able_nodes(ctx, instance, census, but=cleaning))
+        return
+    if home.name in cleaning:
+        raise Busy(f"node {home.name} must first remove an older copy of the guest")
+    if problem := _pool_problem(home, instance):
+        raise Busy(f"on node {home.name}, {problem}")
+    surviving = ask_surviving_disks(ctx, home, instance)
+    yield Choice([home], surviving)
+    if instance.pin is not None:
+        return
+    storages = migration.storages_of(db, home.node_id)
+    pools = {disk.pool for disk in instance.disks if disk.name in surviving}
+    if not pools <= storages.keys():
+        return
+    needed = {(pool, storages[pool]) for pool in pools}
+    others = _able_nodes(ctx, instance, census, but={home.name, *cleaning})
+    sharing = [node for node in others if needed <= migration.storages_of(db, node.node_id).items()]
+    seen = _ask_all(ctx, instance, sharing)
+    # A further disk that another node sees is from an earlier stay of the guest.
+    alike = [node for node in sharing if seen[node.name] == surviving]
+    if alike:
+        yield Choice(alike, surviving)
+
+
+def _without_home(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) -> Choice:
+    if not nodes:
+        raise Busy(f"node {instance.node} was removed, and no other node with a current worker has its pools online")
+    seen = _ask_all(ctx, instance, nodes)
+    surviving = frozenset[str]().union(*seen.values())
+    complete = [node for node in nodes if seen[node.name] == surviving]
+    if not complete:
+        holders = ", ".join(name for name, disks in seen.items() if disks)
+        raise Conflict(f"its disks have survived on different nodes ({holders}); copy them to one node")
+    return Choice(complete, surviving)
+
+
+def _able_nodes(ctx: Context, instance: InstanceView, census: Census, but: set[str | None]) -> list[NodeView]:
+    names = [name for name in census.domains if name not in but]
+    nodes = node_registry.named(ctx.database, names) if names else []
+    able = [node for node in nodes if feature_refusal(node, Feature.REVIVE) is None]
+    return [node for node in able if _pool_problem(node, instance) is None]
+
+
+def _pool_problem(node: NodeView, instance: InstanceView) -> str | None:
+    """The worker can read a pool that the ledger refuses, as in another Ceph cluster, and would find no disk there."""
+    offered = pools_in(node.metrics)
+    for pool in sorted({disk.pool for disk in instance.disks} - {DEFAULT_POOL}):
+        if pool not in offered:
+            return f"pool {pool} is missing"
+        if offered[pool].offline:
+            return offered[pool].offline
+    return None
+
+
+def forget_vanished_storages(db: Database, census: Census) -> None:
+    """Let a new Ceph cluster take the name of a storage that no node has online, and that no domain uses.
+
+    Without this, its nodes refuse it until the comparison of domains has released the last charge in it.
+    """
+    known = set()
+    in_use = set()
+    for node in node_registry.named(db, list(census.nodes)) if census.nodes else ():
+        domains = census.domains.get(node.name)
+        for name, pool in pools_in(node.metrics).items():
+            known.add(pool.storage)
+            if domains is None or not pool.offline or any(name in domain.pools for domain in domains.values()):
+                in_use.add(pool.storage)
+    pool_identities.forget_storages(db, known - in_use - {""})
+
+
+def _ask_all(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) -> dict[str, frozenset[str]]:
+    """A node that cannot look raises its error, because a disk may have survived there."""
+    with ThreadPoolExecutor(PARALLEL_NODES) as pool:
+        answers = {node.name: pool.submit(ask_surviving_disks, ctx, node, instance) for node in nodes}
+    return {name: answer.result() for name, answer in answers.items()}
+
+
+def may_keep_charge(instance: InstanceView, node: NodeView) -> bool:
+    """A reinstalled host may be smaller or have other hardware, and a rescue has ended with its domain."""
+    has_hardware = instance.has_cores_or_pages or instance.custom_resources or instance.request.get("gpus")
+    if has_hardware or instance.rescue is not None or node.row is None:
+        return False
+    used = node.row.used.as_dict()
+    return all(limit is None or used[name] <= limit for name, limit in node.row.limits.as_dict().items())
+
+
+def request_for(ctx: Context, instance: InstanceView, choice: Choice) -> PlacementRequest:
+    """To the stages, a revival is a create with the instance's present sizes."""
+    body = original_request(ctx, instance.without_pin()) | instance.size._asdict()
+    body.pop("machine", None)  # the new domain gets a type that its node has
+    names = [node.name for node in choice.nodes]
+    if names == [instance.node]:  # its neighbours may not be back yet
+        body |= {"placement": {}, "placement_rules": [], "affinity": None, "metadata": None}
+    body |= {"namespace": instance.namespace, "instance": instance.uuid, "destinations": names}
+    return parse_placement_request(body)

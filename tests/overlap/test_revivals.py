@@ -1,0 +1,127 @@
+"""Revivals, while they meet other operations and deaths. The hosts' own files show what each disk holds."""
+
+from dataclasses import replace
+
+import pytest
+
+from fleet.model.errors import Conflict
+from tests.overlap.disks import installed
+from tests.overlap.runs import simulated_world
+from tests.overlap.scripted import do, guest, instance, latest, recover
+from tests.overlap.settling import settle_and_check
+
+# Instance `a` runs on n1. Its root disk is local, and the pool of both nodes is shared.
+SAVED = """
+    node n1 4; pool n1 nfs; create_with_disks a; run n1 a.create; node n2 4; pool n2 nfs;
+    snapshot a; run n1 a.snapshot
+"""
+
+
+@pytest.fixture
+def world():
+    with simulated_world() as world:
+        do(world, SAVED)
+        yield world
+
+
+def histories(world, node="n1"):
+    host = world.nodes[node].host
+    files = {disk.name: host.file(world.uuids["a"], disk) for disk in instance(world).disks}
+    return {name: file.history for name, file in files.items() if file}
+
+
+def assert_kept(before, after):
+    assert before
+    for name, history in before.items():
+        assert after[name][: len(history)] == history
+        assert installed(after[name]) is None
+
+
+def test_lost_disks_are_restored_and_shared_disks_stay(world):
+    do(world, "reinstall n1")
+    surviving = histories(world)
+
+    do(world, "restore_guests; run n1 a.revive")
+
+    assert_kept(surviving, histories(world))
+    assert installed(histories(world)["root"])
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+def test_host_that_keeps_its_disks_needs_no_snapshot(world):
+    do(world, "delete_snapshot a; reinstall n1 keeps-disks")
+    surviving = histories(world)
+
+    do(world, "restore_guests; run n1 a.revive")
+
+    assert_kept(surviving, histories(world))
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+@pytest.mark.parametrize("until", ["revive.installing", "operation.mark_creating", "hypervisor.create", "revive.done"])
+def test_killed_worker_goes_on(world, until):
+    do(world, f"reinstall n1; restore_guests; run n1 a.revive {until}; kill_worker n1; start_worker n1")
+
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+@pytest.mark.parametrize("until", ["", "run n1 a.revive hypervisor.install_disk"])
+def test_disk_that_appears_meanwhile_is_not_overwritten(world, until):
+    host = world.nodes["n1"].host
+    root = instance(world).disks[0]
+    original = host.file(world.uuids["a"], root)
+    do(world, f"reinstall n1; restore_guests; {until}")
+    host.put_file(world.uuids["a"], root, original)
+
+    do(world, "run n1 a.revive")
+
+    assert "has appeared" in latest(world, "a.revive")["error"]
+    do(world, "restore_guests; run n1 a.revive")
+    assert_kept({"root": original.history}, histories(world))
+    assert instance(world).state == "running"
+
+
+@pytest.mark.parametrize("until", ["", "run n1 a.revive revive.installing"])
+def test_guest_that_turns_up_on_another_node_does_not_run_twice(world, until):
+    running = replace(guest(world))
+    do(world, f"reinstall n1; restore_guests; {until}")
+    world.nodes["n2"].host.guests[world.uuids["a"]] = running
+
+    do(world, "run n1 a.revive")
+
+    assert "node n2 has the guest's domain" in latest(world, "a.revive")["error"]
+    assert guest(world) is None
+
+
+def test_snapshot_stays_while_it_is_read(world):
+    do(world, "reinstall n1; restore_guests")
+
+    with pytest.raises(Conflict):
+        do(world, "delete_snapshot a")
+
+
+@pytest.mark.parametrize("until", ["revive.installing", "hypervisor.create", "revive.done"])
+def test_delete_during_a_revival_leaves_nothing(world, until):
+    do(world, f"reinstall n1; restore_guests; run n1 a.revive {until}; delete a; run n1 a.delete")
+
+    assert settle_and_check(world) == {}
+
+
+def test_cancelled_revival_can_be_repeated(world):
+    do(world, "reinstall n1; restore_guests; run n1 a.revive revive.installing; cancel a.revive; run n1 a.revive")
+    assert (latest(world, "a.revive")["state"], guest(world)) == ("cancelled", None)
+
+    do(world, "restore_guests")
+
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+def test_guest_of_a_node_that_dies_during_the_revival_starts_elsewhere(world):
+    do(world, "reinstall n1; restore_guests; run n1 a.revive hypervisor.install_disk; power_off n1; remove_lost n1")
+    surviving = histories(world, "n2")
+
+    do(world, "restore_guests")
+    recover(world)
+
+    assert (instance(world).state, instance(world).node) == ("running", "n2")
+    assert_kept(surviving, histories(world, "n2"))
