@@ -215,12 +215,10 @@ def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob 
         limits.require_room(operation.ctx, store, snapshot, needed_bytes)
     except Conflict as error:
         return operation.end(*operation.ending(error.detail))
-    if interruption := operation.interruption():
+    if interruption := operation.interruption() or snapshot_policy.closed_window(operation.db, snapshot):
         return operation.end(interruption.state, interruption.reason)
     if leased.attempts > leased.attempts_max:
         return operation.end(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
-    if snapshot.scheduled and snapshot_policy.is_outside_window(operation.db, leased.instance_uuid):
-        return operation.end(OperationState.CANCELLED, snapshot_policy.WINDOW_CLOSED)
     if operation.is_blocked():
         return operation.wait_while(operation.is_blocked)
     instance = operation.instance()

@@ -15,6 +15,9 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import policy_schedules, snapshot_policies
 from fleet.ledger.records.snapshots.policy_schedules import Change, Guest, PolicySchedule
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.lifecycle import OperationState
+from fleet.model.operation import Interruption
 
 POLL_SECONDS: Final = 5.0
 PAGE_INSTANCES: Final = 500
@@ -49,9 +52,12 @@ def follow(db: Database, uuids: Collection[str]) -> set[str]:
     return {change.guest.uuid for change in changes}
 
 
-def is_outside_window(db: Database, uuid: str) -> bool:
-    policy = snapshot_policies.of_instance(db, uuid)
-    return policy is not None and not policy.may_begin(now_us(db))
+def closed_window(db: Database, queued: DiskSnapshot) -> Interruption | None:
+    """A copy can wait long for its turn on the node, or for a node that is down."""
+    policy = snapshot_policies.of_instance(db, queued.instance_uuid) if queued.scheduled else None
+    if policy is None or policy.may_begin(now_us(db)):
+        return None
+    return Interruption(OperationState.CANCELLED, WINDOW_CLOSED)
 
 
 def _change(guest: Guest, now: int) -> Change | None:
