@@ -96,6 +96,7 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
 
     add_node("n1")
     made("/auth/namespaces", {"name": "ci"})
+    assert admin.call("PATCH", "/snapshot-policy", {"every_seconds": 86_400}).is_success
     with serving({"disk": raw(9000)}) as web:
         made("/images", {"name": "signed", "url": f"{web.url}/disk?signature={SECRET}"})
     request = {**SMALL, "namespace": "ci", "image": "signed", "user_data": USER_DATA}

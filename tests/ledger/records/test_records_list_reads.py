@@ -33,6 +33,7 @@ OLD_POSITION = f"100.{INSTANCE}"
 # These have pages, but compute their answer from the whole fleet.
 REPORTS = {"/placements/capacity", "/placements/recovery", "/placements/survival", "/rules/check"}
 REPORTS |= {"/networks", "/networks/{name}/interfaces"}  # a guest's network can follow from its node
+REPORTS |= {"/snapshot-coverage"}  # its order follows from the snapshots of all guests
 EVENTS: dict[str, list[Any]] = {
     "cursor": [100],
     "newest_first": [False],
@@ -61,6 +62,7 @@ LISTS: dict[str, dict[str, list[Any]]] = {
     },
     "/decisions": {"cursor": [OLD_POSITION], "outcome": ["placed", "refused"], "instance": [INSTANCE]},
     "/snapshots": {"cursor": [OLD_POSITION], "instance": [INSTANCE], "namespace": [TENANT]},
+    "/snapshot-policies": {"cursor": ["*", "ns-900"]},
     "/tasks": {"cursor": [OLD_POSITION], "state": ["done", "failed"], "kind": ["drain", "evacuate"], "node": [NODE]},
     "/fencings": {"cursor": [OLD_POSITION], "node": [NODE]},
     "/nodes": {"cursor": ["node-900"]},

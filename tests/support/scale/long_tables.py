@@ -69,6 +69,7 @@ TABLES = {
     "task_moves": {"task_id": UUID, "state": "'done'"},
     "fencings": {"id": UUID, "node": NODE_NAME, "action": "'off'", "state": "'done'"},
     "images": {"id": UUID, "name": "CONCAT('image-', seq)", "format": "'qcow2'", "arch": "'amd64'"},
+    "snapshot_policies": {"scope": "IF(seq = 1, '*', CONCAT('ns-', seq - 1))", "every_seconds": "60", "zone": "'UTC'"},
     "snapshot_schedules": {"instance_uuid": UUID, "due_at": NEXT_SNAPSHOT, "attempt_at": NEXT_SNAPSHOT},
     "disk_snapshots": {
         "uuid": UUID,
