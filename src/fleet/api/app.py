@@ -76,6 +76,7 @@ from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
 from fleet.services.conditions import of_servers
+from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.images.mirror import Mirror
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
@@ -144,6 +145,7 @@ def create_app(
     app.state.node_database = node_database or context.database
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.lane_threads = LaneThreads()
+    app.state.verifier = Verifier(context)
     app.state.batcher = Batcher(context)
     replication = ReplicationGauges(context.database)
     app.state.replication = replication
@@ -212,7 +214,9 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     trimmer = asyncio.create_task(allocator.trim_periodically())
     mirror = Mirror(app.state.context, app.state.authenticator.secret)
     threading.Thread(target=mirror.run, name="image-mirror", daemon=True).start()
+    threading.Thread(target=app.state.verifier.run, name="snapshot-verifier", daemon=True).start()
     yield
+    app.state.verifier.stop()
     mirror.stop.set()
     trimmer.cancel()
     tidier.cancel()

@@ -342,6 +342,13 @@ class SnapshotDisk(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class DamagedFile(Record):
+    snapshot_uuid: str
+    file: str
+    damage: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class Snapshot(Record):
     uuid: str
     name: str
@@ -356,7 +363,12 @@ class Snapshot(Record):
     firmware: str
     size_bytes: int
     sha256: str | None
-    stored_bytes: int
+    stored_bytes: int  # what it has added to the store
+    chain_bytes: int  # with the files of the snapshots that it builds on
+    spoiled: bool
+    damaged_files: list[DamagedFile]  # only from `get` and `verify`
+    verifying: bool
+    verified_at: datetime | None
     disks: list[SnapshotDisk]
     left_out: list[SnapshotDisk]
     imported: bool

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, TypedDict, Unpack
 
 from fleet.client import waiting
-from fleet.client.errors import ApiError, ClientError, InvalidArgument, UnexpectedResponse, reason
+from fleet.client.errors import ApiError, ClientError, InvalidArgument, UnexpectedResponse, WaitTimeout, reason
 from fleet.client.file_body import FileBody
 from fleet.client.images import file_sha256
 from fleet.client.instances import InstanceReference, instance_path, reference_of
@@ -23,6 +23,7 @@ from fleet.client.waiting import DISK_WAIT_SECONDS, OnPoll
 
 ROOT: Final = "root"
 STORE_SECONDS: Final = 300  # the store may be a slow network file system
+VERIFY_WAIT_SECONDS: Final = 48 * 3600  # the rate is limited
 CANCEL_SECONDS: Final = 5
 
 SnapshotReference = str | Snapshot
@@ -64,6 +65,23 @@ class Snapshots:
 
     def delete(self, snapshot: SnapshotReference, *, namespace: str | None = None) -> None:
         self._session.request("DELETE", _path(snapshot), query={"namespace": namespace})
+
+    def verify(self, snapshot: SnapshotReference, *, namespace: str | None = None) -> Snapshot:
+        """Begin to read and check all files that a snapshot needs."""
+        return Snapshot.of(self._session.request("POST", f"{_path(snapshot)}/verify", query={"namespace": namespace}))
+
+    def wait_verified(
+        self, snapshot: Snapshot, timeout: float = VERIFY_WAIT_SECONDS, on_poll: OnPoll[Snapshot] = None
+    ) -> Snapshot:
+        """Return the snapshot once its verification has ended. `spoiled` and `damaged_files` have the result."""
+        for document in waiting.poll(self._session, _path(snapshot), timeout):
+            found = Snapshot.of(document)
+            if not found.verifying:
+                return found
+            if on_poll:
+                on_poll(found)
+        message = f"snapshot {found.name} is not verified yet; the verification continues"
+        raise WaitTimeout(message, f"fleet snapshot show {found.uuid}", uuid=found.uuid, last=found)
 
     def export(
         self,

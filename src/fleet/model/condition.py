@@ -60,6 +60,8 @@ class ConditionKind(StrEnum):
     RULES_BROKEN = "rules_broken"
     LIMIT_EXCEEDED = "limit_exceeded"
     LEFTOVER_UNDELETABLE = "leftover_undeletable"
+    SNAPSHOT_DAMAGED = "snapshot_damaged"
+    SNAPSHOTS_UNVERIFIED = "snapshots_unverified"
     SNAPSHOT_OVERDUE = "snapshot_overdue"
     BACKUP_OVERDUE = "backup_overdue"
     CREDENTIAL_EXPIRING = "credential_expiring"
@@ -166,6 +168,10 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.LEFTOVER_UNDELETABLE: Traits(
         "pool", "A pool has leftovers that fleet could not delete.", "FleetUndeletableLeftovers"
     ),
+    ConditionKind.SNAPSHOT_DAMAGED: Traits(
+        "namespace", "A damaged or missing file spoils snapshots. Critical if their instance has no good one left."
+    ),
+    ConditionKind.SNAPSHOTS_UNVERIFIED: Traits("cluster", "Stored snapshots have not been verified for nine days."),
     ConditionKind.SNAPSHOT_OVERDUE: Traits(
         "instance",
         "A scheduled snapshot is missing an hour after its time, or after the end of its policy's window.",

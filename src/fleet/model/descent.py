@@ -26,6 +26,10 @@ class Span:
     until_us: int | None = None  # inclusive; None: it still has that disk
     is_certain: bool = True  # False: a restore that fleet has no record of may have discarded some of this data
 
+    def covers(self, instance_uuid: str, moment_us: int) -> bool:
+        is_over = self.until_us is not None and moment_us > self.until_us
+        return instance_uuid == self.instance_uuid and moment_us > self.after_us and not is_over
+
 
 Descent = tuple[Span, ...]  # the newest first
 

@@ -36,6 +36,16 @@ class DiskSnapshotState(StrEnum):
     DELETED = "deleted"  # the row stays until the files are gone
 
 
+class Damage(StrEnum):
+    """What is wrong with a stored file."""
+
+    MISSING = "missing"
+    WRONG_SIZE = "wrong_size"
+    ALTERED = "altered"
+    UNREADABLE = "unreadable"
+    ORPHANED = "orphaned"  # it is an increment, and the ledger lacks its parent
+
+
 @dataclass(frozen=True, slots=True)
 class Content:
     size_bytes: int = 0
@@ -50,6 +60,7 @@ class Link:
     parent: str = ""  # the uuid of a snapshot; empty for a full copy
     parent_sha256: str = ""  # of the parent's file of this disk
     depth: int = 0  # the number of its ancestors
+    ancestors_bytes: int = 0  # the size of their files of this disk
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +103,8 @@ class DiskSnapshot:
     links: Mapping[str, Link] = field(default_factory=dict)  # by the name of the disk; one without sums has none
     kept_disks: tuple[str, ...] | None = None  # those whose files a hidden snapshot still has; None: it has all files
     spoiled: bool = False  # a file that it needs is damaged, its own or an ancestor's
-    verified_at_us: int | None = None  # when the last of its own files was read and checked
+    verified_at_us: int | None = None  # each of its own files has been read and checked since then
+    verify_requested_at_us: int | None = None  # None: no verification is waiting or running
 
     @property
     def is_good(self) -> bool:
@@ -130,7 +142,7 @@ class DiskSnapshot:
         """Its own files in the store, by part."""
         contents = {}
         for name, content in self.disk_contents.items():
-            if self.kept_disks is not None and name not in self.kept_disks:
+            if not self.has_file_of(name):
                 continue
             contents[self.part_of(name)] = content
             if name in self.links:
@@ -142,6 +154,14 @@ class DiskSnapshot:
     @property
     def stored_bytes(self) -> int:
         return sum(content.size_bytes for content in self.contents.values())
+
+    @property
+    def chain_bytes(self) -> int:
+        """The size of all files that it needs, its own and its ancestors'."""
+        return self.stored_bytes + sum(link.ancestors_bytes for link in self.links.values())
+
+    def has_file_of(self, disk_name: str) -> bool:
+        return disk_name in self.disk_contents and (self.kept_disks is None or disk_name in self.kept_disks)
 
     def part_of(self, disk_name: str) -> str:
         return disk_part(disk_name, len(self.disks))

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import pytest
 
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
+from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_usage
 from fleet.model.storage_pools import PoolSample
 from fleet.services.conditions import of_storage
 from tests.support.ledger.fleet_setup import execute
@@ -85,7 +85,7 @@ def test_snapshot_store_is_its_snapshots_and_the_room_for_more(db, monkeypatch):
     snapshot_hosts.announce(db, "marker", "a", 0)
     assert probed(db, probe) == {}  # it is not in use
 
-    monkeypatch.setattr(disk_snapshots, "bytes_by_namespace", lambda _db: {"one": 500, "other": 400})
+    monkeypatch.setattr(snapshot_usage, "bytes_by_namespace", lambda _db: {"one": 500, "other": 400})
     assert severities(db, probe) == {"snapshot_store_filling": "critical"}
     snapshot_hosts.announce(db, "marker", "a", 100)
     assert severities(db, probe) == {"snapshot_store_filling": "warning"}

@@ -1,6 +1,7 @@
 """`/snapshots`, and the routes that take a snapshot of an instance and restore one."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
@@ -9,7 +10,7 @@ from uuid import UUID
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import Path, Query
+from fastapi import Path, Query, Request
 from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
@@ -32,7 +33,7 @@ from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileDigest, RangeCo
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import ROOT
 from fleet.model.errors import NoSuch
 from fleet.model.image import Firmware
@@ -41,7 +42,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue, reading
+from fleet.services.disk_snapshots import catalogue, reading, verification
 from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.snapshots.restore import restore_instance
@@ -109,6 +110,12 @@ class HeldDisk(SnapshotDisk):
     sha256: NullIfEmpty
 
 
+class DamagedFile(ResponseModel):
+    snapshot_uuid: str = Field(description="Its own, or that of an earlier snapshot, which may be deleted")
+    file: str
+    damage: Damage
+
+
 class SnapshotAnswer(ResponseModel):
     uuid: str
     name: str
@@ -123,7 +130,12 @@ class SnapshotAnswer(ResponseModel):
     firmware: Firmware
     size_bytes: int = Field(description="Of the root disk's qcow2 file; 0 until its upload begins")
     sha256: NullIfEmpty
-    stored_bytes: int = Field(description="Of all its files")
+    stored_bytes: int = Field(description="Of its own files: what it has added to the store")
+    chain_bytes: int = Field(description="Of all files that it needs, with those of the snapshots that it builds on")
+    spoiled: bool = Field(description="A verification has found damage in a file that it needs")
+    damaged_files: list[DamagedFile] = Field(description="Those files; empty in a list")
+    verifying: bool = Field(description="A requested verification is waiting or running")
+    verified_at: Timestamp | None = Field(description="When its own files were last verified")
     disks: list[HeldDisk] = Field(description="The disks that it holds; the root disk is first")
     left_out: list[SnapshotDisk] = Field(description="The instance's disks that have `snapshot: false`")
     imported: bool = Field(description="Then `instance_uuid` is its own uuid, and it has no instance or operation")
@@ -145,10 +157,16 @@ class DiskFilesAnswer(ResponseModel):
     sums: StoredFileAnswer | None = Field(description="The sums of the disk's blocks; an import has none")
 
 
-def answer_of(snapshot: DiskSnapshot) -> SnapshotAnswer:
+def answer_of(snapshot: DiskSnapshot, damaged: Sequence[verification.DamagedFile] = ()) -> SnapshotAnswer:
     contents = snapshot.disk_contents
     disks = [HeldDisk.of(disk, **asdict(contents[disk.name])) for disk in snapshot.disks]
-    return SnapshotAnswer.of(snapshot, disks=disks, imported=snapshot.is_imported)
+    return SnapshotAnswer.of(
+        snapshot,
+        disks=disks,
+        imported=snapshot.is_imported,
+        verifying=snapshot.verify_requested_at_us is not None,
+        damaged_files=[DamagedFile.of(file) for file in damaged],
+    )
 
 
 UNNAMED: Final = SnapshotBody()
@@ -257,7 +275,22 @@ def show_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> SnapshotAnswer:
     """Show a snapshot."""
-    return answer_of(find_snapshot(ctx, caller, snapshot, namespace))
+    found = find_snapshot(ctx, caller, snapshot, namespace)
+    return answer_of(found, verification.damaged_files(ctx.database, found))
+
+
+@router.post(
+    "/snapshots/{snapshot}/verify", operation_id="snapshot_verify", status_code=202, responses=errors(404, 409)
+)
+async def verify_snapshot(
+    ctx: ContextDep, caller: CallerDep, request: Request, snapshot: Reference, namespace: InNamespace = None
+) -> SnapshotAnswer:
+    """Read and check all files that a snapshot needs. `spoiled` has the result once `verifying` is false again."""
+    found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
+    catalogue.require_ready(found)
+    await run_sync(partial(verification.request, ctx, found, is_admin=caller.scope is None), limiter=_requests)
+    request.app.state.verifier.wake()
+    return await run_sync(show_snapshot, ctx, caller, found.uuid)
 
 
 @router.delete(

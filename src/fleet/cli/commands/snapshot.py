@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion, sizes
+from fleet.cli import completion, sizes, snapshot_verification
 from fleet.cli.commands import snapshot_policy
 from fleet.cli.flags import CommandGroup
 from fleet.cli.names import find_snapshot, instance_path, split
@@ -26,7 +26,18 @@ from fleet.model.image import Firmware
 
 app = CommandGroup()
 app.add_typer(snapshot_policy.app, name="policy", help="Take snapshots of all instances, in a nightly window.")
-COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")
+COLUMNS: Final = (
+    "name",
+    "namespace",
+    "instance_name",
+    "state",
+    "disk_gb",
+    "size_mb",
+    "rotating",
+    "taken_at",
+    "added_mb",
+    "spoiled",
+)
 Snapshot = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)]
 Namespace = Annotated[str | None, Option(help="Only in this namespace")]
 
@@ -83,12 +94,15 @@ def list_snapshots(
     namespace: Namespace = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`."""
+    """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`.
+
+    `size_mb` counts all files that a snapshot needs, and `added_mb` only its own. Damage makes it `spoiled`.
+    """
     if instance is not None:
         namespace, instance = split(instance, namespace)
     snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
     if not cli.output.is_json:
-        snapshots = [snapshot | {"size_mb": _size_mb(snapshot)} for snapshot in snapshots]
+        snapshots = [snapshot | _sizes_mb(snapshot) for snapshot in snapshots]
     cli.output.listing(snapshots, COLUMNS, title="snapshots")
 
 
@@ -96,6 +110,30 @@ def list_snapshots(
 def show(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
     """Show a snapshot with its disks and their digests."""
     _show(cli, find_snapshot(cli, snapshot, namespace))
+
+
+@app.command()
+def verify(
+    cli: CliContext,
+    snapshot: Annotated[
+        str | None, Argument(help="[NAMESPACE/]NAME, or a uuid; default: all", autocompletion=completion.snapshots)
+    ] = None,
+    *,
+    instance: Annotated[str | None, completion.instance_option("All of this instance, even if it is deleted")] = None,
+    namespace: Namespace = None,
+    wait: Annotated[bool, Option("--wait/--no-wait", help="Wait for the result")] = True,
+) -> None:
+    """Read and check the stored files of snapshots now. Exits 1 if damage spoils a snapshot."""
+    if snapshot is not None and instance is not None:
+        raise Misused("a snapshot cannot be combined with --instance")
+    if instance is not None:
+        namespace, instance = split(instance, namespace)
+    if snapshot is None:
+        listed = cli.api.snapshots.list(instance=instance, namespace=namespace)
+        uuids = [found.uuid for found in listed if found.state == "ready"]
+    else:
+        uuids = [find_snapshot(cli, snapshot, namespace)["uuid"]]
+    snapshot_verification.run(cli, uuids, wait=wait)
 
 
 @app.command()
@@ -200,16 +238,17 @@ def import_snapshot(
 app.command()(snapshot_policy.coverage)
 
 
-def _size_mb(snapshot: dict[str, Any]) -> int:
-    size_bytes: int = snapshot.get("stored_bytes", snapshot["size_bytes"])  # compat(0.2.0): its API has only the latter
-    return math.ceil(size_bytes / 1024**2)
+def _sizes_mb(snapshot: dict[str, Any]) -> dict[str, int]:
+    added_bytes = snapshot.get("stored_bytes", snapshot["size_bytes"])  # compat(0.2.0): its API has only the latter
+    chain_bytes = snapshot.get("chain_bytes", added_bytes)  # compat(0.4.0): it has no chains
+    return {"size_mb": math.ceil(chain_bytes / 1024**2), "added_mb": math.ceil(added_bytes / 1024**2)}
 
 
 def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
     if not cli.output.is_human:
         cli.output.record(snapshot)
         return
-    hidden = {"disks", "left_out"}
+    hidden = {"disks", "left_out", "damaged_files"}
     if snapshot.get("imported"):
         hidden |= {"instance_uuid", "instance_name", "operation_id"}
     fields = {name: value for name, value in snapshot.items() if name not in hidden}
@@ -218,4 +257,6 @@ def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
         # An imported disk has never been in a pool: the create chooses its pool.
         place = "" if snapshot.get("imported") else f" in pool {disk['pool']}"
         fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB{place}, {content}"
+    if snapshot.get("damaged_files"):
+        fields["damage"] = snapshot_verification.damage_in_words(snapshot)
     cli.output.record(fields)

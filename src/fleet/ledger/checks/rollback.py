@@ -73,6 +73,26 @@ FEATURES: Final = (
     _setting("r0033", "the automatic return of nodes", "AUTO_RETURN", default="false"),
     _setting("r0032", "a default restart policy", "DEFAULT_RESTART", default="no"),
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
+    _setting("r0034", "incremental snapshots", "INCREMENTAL_SNAPSHOTS", default="false"),
+    _Feature(
+        since="r0034",
+        name="a snapshot with an increment",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM disk_snapshots
+            WHERE state IN ('creating', 'ready') AND uuid IN (SELECT holder FROM snapshot_holds)
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="unset INCREMENTAL_SNAPSHOTS, take a new snapshot of its instance, and delete this one",
+    ),
+    _Feature(
+        since="r0034",
+        name="a snapshot whose files are held",  # an earlier release could neither delete it nor read a hidden row
+        users=Sql("""
+            SELECT namespace, name, uuid FROM disk_snapshots WHERE state = 'hidden' OR pinned = 1
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="delete the snapshots that build on it, let an off-site copy end, and wait a minute",
+    ),
     _Feature(
         since="r0034",
         name="a snapshot policy",  # an earlier release would know neither its window nor new instances

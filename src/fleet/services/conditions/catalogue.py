@@ -11,6 +11,7 @@ from fleet.services.conditions import (
     of_nodes,
     of_recovery,
     of_servers,
+    of_snapshots,
     of_status,
     of_storage,
 )
@@ -24,6 +25,8 @@ def probes(ctx: Context, devices: Mapping[str, FenceDevice]) -> list[Probe]:
         of_recovery.probe(ctx),
         of_storage.pool_probe(db),
         of_storage.store_probe(db),
+        of_snapshots.damage_probe(db),
+        of_snapshots.backlog_probe(db),
         of_hosts.probe(db),
         of_nodes.probe(db),
         of_nodes.cordon_probe(ctx),

@@ -10,7 +10,7 @@ from fleet.ledger.checks.pool_readings import PoolReading
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import conditions
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
+from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_usage
 from fleet.model import fullness
 from fleet.model.condition import Condition, Severity
 from fleet.model.condition import ConditionKind as Kind
@@ -111,7 +111,7 @@ def _severity(reading: PoolReading, earlier: Severity | None) -> Severity | None
 
 
 def _find_store(db: Database) -> Iterator[Condition]:
-    used_bytes = sum(disk_snapshots.bytes_by_namespace(db).values())
+    used_bytes = sum(snapshot_usage.bytes_by_namespace(db).values())
     if not used_bytes:
         return
     earlier = conditions.present(db).get(Kind.SNAPSHOT_STORE_FILLING)

@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks, snapshot_holds, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import DEFAULT_POOL
@@ -18,7 +18,7 @@ from fleet.model.request import InstanceRequest
 from fleet.model.spelling import suggestion
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import sharing
+from fleet.services.disk_snapshots import removal, sharing
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.telemetry import get_logger, logged_errors
 
@@ -52,6 +52,12 @@ def require_ready(snapshot: DiskSnapshot) -> None:
         cancel = f"stop it with `fleet snapshot delete {full_name}`"
     problem = f"snapshot {snapshot.name} is still being {activity}"
     raise Conflict(f"{problem}; wait for that, or {cancel}", state=str(snapshot.state))
+
+
+def require_good(snapshot: DiskSnapshot) -> None:
+    if snapshot.spoiled:
+        command = f"`fleet snapshot show {snapshot.uuid}`"
+        raise Conflict(f"snapshot {snapshot.name} is damaged; {command} names the files", state="damaged")
 
 
 def content_of(snapshot: DiskSnapshot, disk_name: str) -> Content:
@@ -126,17 +132,47 @@ def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
         disk_snapshots.abandon(ctx.database, snapshot.uuid)  # an unfinished one has no operation to cancel
     else:
         require_ready(snapshot)
-    disk_snapshots.delete(ctx.database, snapshot, reason="requested", by=by)
-    remove_files(ctx, snapshot.uuid)
+    _delete(ctx, snapshot, reason="requested", by=by)
+
+
+def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
+    db = ctx.database
+    # compat(0.4.0): if it deletes a snapshot that is being hidden at the same moment, it removes the files.
+    older_hosts = snapshot_hosts.without_chains(db, sharing.SILENT_SECONDS_MAX)
+    if older_hosts and snapshot_holds.is_held(db, snapshot.uuid):
+        problem = f"others need the files of snapshot {snapshot.name}, and control host {older_hosts[0]} is too old"
+        raise Conflict(f"{problem} to keep them; upgrade it first", state="older_control_host")
+    disk_snapshots.delete(db, snapshot, reason=reason, by=by)
+    with logged_errors(_log, "snapshot.files_left", snapshot=snapshot.uuid):  # then `tidy` frees the space
+        state = disk_snapshots.states(db, [snapshot.uuid]).get(snapshot.uuid)
+        if state is DiskSnapshotState.HIDDEN:
+            removal.reclaim(db, sharing.proven_store(ctx), snapshot.instance_uuid)
+        elif state is DiskSnapshotState.DELETED:
+            DiskSnapshotStore(ctx.settings).remove(snapshot.uuid)
 
 
 def rotate(ctx: Context, instance_uuid: str) -> None:
-    """Delete the scheduled snapshots beyond the instance's `snapshot_keep`. One that is being read goes next time."""
+    """Delete the scheduled snapshots beyond the instance's `snapshot_keep`.
+
+    One that is being read goes next time, and the last good one stays until a later one is good.
+    """
     keep_last_copies(ctx.database, instance_uuid)
     for snapshot in disk_snapshots.beyond_rotation(ctx.database, instance_uuid):
+        if snapshot.has_increments and _awaits_read_back(ctx.database, snapshot):
+            continue
         with suppress(Conflict):
-            disk_snapshots.delete(ctx.database, snapshot, reason=disk_snapshots.ROTATION)
-            remove_files(ctx, snapshot.uuid)
+            _delete(ctx, snapshot, reason=disk_snapshots.ROTATION)
+
+
+def _awaits_read_back(db: Database, old: DiskSnapshot) -> bool:
+    """compat(0.4.0): the copies of its workers are not read back on arrival, so the verifier has to do that."""
+    stored = disk_snapshots.stored_of(db, old.instance_uuid).values()
+    later = [snapshot for snapshot in stored if snapshot.is_good and snapshot.created_at_us > old.created_at_us]
+    if any(snapshot.links or snapshot.verified_at_us for snapshot in later):
+        return False
+    for snapshot in later:
+        snapshot_checks.request(db, snapshot)
+    return bool(later)
 
 
 def keep_last_copies(db: Database, instance_uuid: str) -> None:
@@ -154,13 +190,8 @@ def keep_last_copies(db: Database, instance_uuid: str) -> None:
         only_here = {(disk.name, ids.get(disk.name)) for disk in snapshot.disks} - covered
         if only_here and snapshot.rotating:
             disk_snapshots.keep_for(db, snapshot, sorted(name for name, _ in only_here))
-        covered |= only_here
-
-
-def remove_files(ctx: Context, uuid: str) -> None:
-    """Free the space of a deleted snapshot now. After an error, `tidy` does that."""
-    with logged_errors(_log, "snapshot.files_left", snapshot=uuid):
-        DiskSnapshotStore(ctx.settings).remove(uuid)
+        if snapshot.is_good:
+            covered |= only_here
 
 
 def tidy(ctx: Context) -> None:
@@ -173,11 +204,13 @@ def tidy(ctx: Context) -> None:
         return
     store = sharing.proven_store(ctx)
     snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)
+    removal.reclaim(db, store)
     deleted = disk_snapshots.deleted(db)
     for uuid in deleted:
         store.remove(uuid)
     disk_snapshots.forget(db, deleted, DiskSnapshotState.DELETED)
     disk_snapshots.forget(db, disk_snapshots.failed(db), DiskSnapshotState.CREATING)
+    snapshot_checks.forget_removed(db)
     for uuid in store.incoming_uuids():
         snapshot = disk_snapshots.get(db, uuid)
         if snapshot is None or snapshot.state is DiskSnapshotState.READY:

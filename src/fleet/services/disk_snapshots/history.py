@@ -22,12 +22,12 @@ class Ancestor(NamedTuple):
 
 
 def newest_ancestor(db: Database, instance: InstanceView) -> Ancestor | None:
-    """Return the newest snapshot that was taken of the present disk, or that it descends from."""
+    """Return the newest good snapshot that was taken of the present disk, or that it descends from."""
     return _newest_within(db, descent_of(db, instance).descent)
 
 
 def predecessor(db: Database, snapshot: DiskSnapshot) -> DiskSnapshot | None:
-    """Return the next older snapshot in the history of this snapshot's disk."""
+    """Return the next older good snapshot in the history of this snapshot's disk."""
     earlier = descent.before(inherited_from(db, snapshot.uuid), snapshot.taken_at_us or snapshot.created_at_us)
     ancestor = _newest_within(db, earlier)
     return ancestor.snapshot if ancestor else None

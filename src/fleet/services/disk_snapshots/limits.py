@@ -7,12 +7,13 @@
 | the equal share     | to each namespace, beyond `SNAPSHOT_SHARE_PERCENT` of the store  | `snapshot_share`     |
 
 The size of the store is what its snapshots use plus what is free for more. Other files there do not count.
+A deleted snapshot counts for as long as others need its files.
 """
 
 from dataclasses import dataclass
 
 from fleet.ledger.records.access import namespaces
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots import snapshot_usage
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.units import GIB
@@ -57,13 +58,13 @@ def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot, written
     """Count the snapshot's size against its namespace, or raise Conflict. The store has `written_bytes` of it."""
     free_bytes = store.require_space(sized.stored_bytes - written_bytes) + written_bytes
     limit = _lowest_limit(ctx, sized.namespace, free_bytes)
-    used_bytes = disk_snapshots.reserve(ctx.database, sized, None if limit is None else limit.size_bytes)
+    used_bytes = snapshot_usage.reserve(ctx.database, sized, None if limit is None else limit.size_bytes)
     if limit is not None and used_bytes is not None:
         raise limit.refusal(sized.namespace, used_bytes, sized.stored_bytes)
 
 
 def _left_under(ctx: Context, limit: _Limit, new: DiskSnapshot, needed_bytes: int) -> int:
-    used_bytes = disk_snapshots.bytes_beside(ctx.database, new)
+    used_bytes = snapshot_usage.bytes_beside(ctx.database, new)
     left_bytes = limit.size_bytes - used_bytes
     if left_bytes < max(1, needed_bytes):
         raise limit.refusal(new.namespace, used_bytes, needed_bytes)
@@ -83,7 +84,7 @@ def _maximum(ctx: Context) -> _Limit | None:
 def _share(ctx: Context, namespace: str, free_bytes: int) -> _Limit | None:
     """A namespace may grow until the store is nearly full, and in any case up to its share."""
     percent = ctx.configuration().snapshot_share_percent
-    used_by = {namespace: 0} | disk_snapshots.bytes_by_namespace(ctx.database)
+    used_by = {namespace: 0} | snapshot_usage.bytes_by_namespace(ctx.database)
     # All namespaces without snapshots have one share together. With none, the first to take snapshots could fill
     # the store; with one each, idle namespaces would leave the others hardly any.
     shares = min(len(used_by) + 1, namespaces.count(ctx.database))

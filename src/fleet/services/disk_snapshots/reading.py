@@ -28,7 +28,7 @@ def read_range(
         with store_errors(), closing(store.open(owner, part)) as file:
             return os.pread(file.fileno(), len(span), span.start)
     except Conflict:
-        verification.suspect(db, snapshot, disk_name)
+        verification.suspect(db, snapshot)
         raise
 
 

@@ -3,6 +3,7 @@
 | path                         | holds                                                                       |
 |------------------------------|-----------------------------------------------------------------------------|
 | `UUID/`                      | a complete snapshot: `manifest.json`, and a file for each part              |
+| `UUID/deleted`               | nothing; the snapshot is hidden, and keeps only the files that others need  |
 | `incoming/UUID.PART.SHA256`  | a finished upload                                                           |
 | `incoming/UUID.UPLOAD.PART`  | an unfinished upload                                                        |
 | `incoming/UUID.RANDOM`       | a folder that is being completed or removed                                 |
@@ -19,7 +20,7 @@ import os
 import re
 import secrets
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final, Literal, Self
@@ -27,7 +28,7 @@ from typing import BinaryIO, Final, Literal, Self
 from pydantic import BaseModel, ValidationError
 
 from fleet.config import Settings
-from fleet.model.disk_snapshot import Content, DiskSnapshot
+from fleet.model.disk_snapshot import Content, Damage, DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
 from fleet.model.saved_guest import SavedGuest
@@ -35,6 +36,8 @@ from fleet.model.units import GIB, MIB
 from fleet.storage.files import fresh, rename_durably
 
 MANIFEST: Final = "manifest.json"
+FORMAT_MAX: Final = 3  # of the manifests that this release can read
+HIDDEN_MARK: Final = "deleted"
 SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes
 _UUID: Final = re.compile(r"[0-9a-f-]{36}")
 
@@ -57,6 +60,13 @@ class Manifest(BaseModel):
         if snapshot.has_increments:
             return cls(format=3, snapshot=snapshot, image=image, guest=guest)
         return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image, guest=guest)
+
+
+def _write_manifest(path: Path, manifest: Manifest) -> None:
+    with path.open("w", encoding="utf-8") as file:
+        file.write(manifest.model_dump_json(indent=2) + "\n")
+        file.flush()
+        os.fsync(file.fileno())
 
 
 @contextmanager
@@ -145,6 +155,41 @@ class DiskSnapshotStore:
             raise Conflict(problem, state="damaged")
         return file
 
+    def path_of(self, snapshot: DiskSnapshot, part: str) -> Path:
+        return fresh(self._folder_of(snapshot.uuid) / snapshot.file_name(part))
+
+    @store_errors()
+    def evident_damage(self, snapshot: DiskSnapshot, part: str) -> Damage | None:
+        """Return what is wrong with a file, as far as that shows without reading it."""
+        try:
+            size_bytes = self.path_of(snapshot, part).stat().st_size
+        except (FileNotFoundError, NotADirectoryError):
+            return Damage.MISSING
+        return None if size_bytes == snapshot.contents[part].size_bytes else Damage.WRONG_SIZE
+
+    @store_errors()
+    def mark_hidden(self, uuid: str) -> None:
+        """The manifest never changes, and without this mark a rebuild of the ledger would list the snapshot again."""
+        with suppress(FileNotFoundError):  # it has just been removed
+            (self._folder_of(uuid) / HIDDEN_MARK).touch()
+
+    @store_errors()
+    def is_marked_hidden(self, uuid: str) -> bool:
+        return fresh(self._folder_of(uuid) / HIDDEN_MARK).exists()
+
+    @store_errors()
+    def remove_parts(self, snapshot: DiskSnapshot, parts: Iterable[str]) -> None:
+        for part in parts:
+            self.path_of(snapshot, part).unlink(missing_ok=True)
+
+    @store_errors()
+    def replace_manifest(self, manifest: Manifest) -> None:
+        """The damaged one stays beside it."""
+        path = self._folder_of(manifest.snapshot.uuid) / MANIFEST
+        with suppress(FileNotFoundError):
+            path.rename(path.with_suffix(".damaged"))
+        _write_manifest(path, manifest)
+
     def upload_path(self, uuid: str, part: str, sha256: str) -> Path:
         return fresh(self._incoming / f"{uuid}.{part}.{sha256}")
 
@@ -163,10 +208,7 @@ class DiskSnapshotStore:
         uuid = manifest.snapshot.uuid
         temporary = self.temporary_path(uuid)
         temporary.mkdir()
-        with (temporary / MANIFEST).open("w", encoding="utf-8") as file:
-            file.write(manifest.model_dump_json(indent=2) + "\n")
-            file.flush()
-            os.fsync(file.fileno())
+        _write_manifest(temporary / MANIFEST, manifest)
         for part, content in manifest.snapshot.contents.items():
             rename_durably(self.upload_path(uuid, part, content.sha256), temporary / manifest.snapshot.file_name(part))
         rename_durably(temporary, self.folder / uuid)

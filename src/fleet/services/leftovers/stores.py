@@ -76,7 +76,7 @@ class SnapshotPlace:
         )
 
     def purge(self, leftover: Leftover) -> bool:
-        if disk_snapshots.get(self.db, leftover.name) is not None:
+        if disk_snapshots.states(self.db, [leftover.name]):
             raise Conflict("the snapshot has just returned to the ledger", state="in_use")
         self.store.remove(leftover.name)
         return True

@@ -19,7 +19,7 @@ from fleet.ledger.nodes.gauge_columns import SampleCache
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import cluster_config, conditions
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts, snapshot_schedules
+from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules, snapshot_usage
 from fleet.ledger.records.task_state import tasks
 from fleet.model.condition import TRAITS, Condition
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
@@ -96,7 +96,7 @@ def _series(db: Database) -> Iterator[Series]:
         yield "scheduler_instances", [state], count
     yield from _quotas(db)
     yield from _troubles(db)
-    snapshot_bytes = disk_snapshots.bytes_by_namespace(db)
+    snapshot_bytes = snapshot_usage.bytes_by_namespace(db)
     for namespace, size_bytes in snapshot_bytes.items():
         yield "scheduler_snapshot_bytes", [namespace], size_bytes
     # From the ledger, so that a store that hangs does not hold up the scrape.

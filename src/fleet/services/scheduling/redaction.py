@@ -266,7 +266,7 @@ _PAYLOAD: Final = fields(
     *("shutdown_seconds", "only_disks", "namesakes_overwritten"),
     *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
-    *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name"),
+    *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name", "file", "names"),
     *("disk", "pool", "previous_pool", "size_gb", "previous_size_gb", "left_out_disks", "disks_left", "disks_added"),
     "session",  # of an attached console
     # namespaces, claims and keys

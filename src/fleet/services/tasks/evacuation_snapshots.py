@@ -37,6 +37,7 @@ def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, st
             raise NotFound(f"node {task.node} has no instance {instance_reference}", missing="instance")
         try:
             snapshot = catalogue.source_for(db, snapshot_reference, instance.namespace)
+            catalogue.require_good(snapshot)
             require_fit(ctx, snapshot, instance)
         except (Conflict, NotFound) as error:
             raise type(error)(f"instance {instance_reference}: {error.detail}", **error.extra) from None

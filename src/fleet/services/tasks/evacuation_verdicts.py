@@ -215,6 +215,8 @@ def _verdict_without_disk(
         chosen = disk_snapshots.get(db, chosen_uuid)
         if chosen is None:
             return lost._replace(why="the snapshot that was chosen for it has been deleted")
+        if chosen.spoiled:
+            return lost._replace(why=f"the snapshot that was chosen for it, {chosen.name}, is damaged")
         ancestor = history.Ancestor(chosen, is_certain=True)
     if ancestor is not None and (options.restore or chosen_uuid):
         try:
@@ -228,6 +230,8 @@ def _verdict_without_disk(
             advice = f"--restore uses {_of_other_origin(ancestor.snapshot)}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
+        if discarded.spoiled:
+            advice = f"its snapshot {discarded.name} is damaged, and the disk's history has no good one"
     if instance.pool not in reachable and (obstacle := _why_no_image(ctx, instance)):
         problem += f", and {obstacle}"
         return lost._replace(why=f"{problem}; {advice}" if advice else problem)

@@ -1,4 +1,4 @@
-// What a user can do with snapshots: take, restore, export and delete them, and create an instance from one.
+// What a user can do with snapshots: take, restore, verify, export and delete them, and create an instance from one.
 
 import { Problem, get, idempotentPost, may, post, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -129,6 +129,20 @@ function download({ uuid, name, disks }, { name: disk, size_bytes: bytes, sha256
 export const mayExport = () => may("GET /snapshots/{snapshot}/disk");
 export const exportButton = (snapshot, disk, kind) =>
   button("Export", () => openAction(download(snapshot, disk)), kind);
+
+const verify = ({ uuid, name, chain_bytes: bytes }) => ({
+  title: `Verify snapshot ${name}`,
+  confirm: "Verify snapshot",
+  preview: () => el("p", `fleet reads and checks its ${fileSize(bytes)} in the store. This page shows the result.`),
+  async run() {
+    await post(`/snapshots/${uuid}/verify`);
+  },
+});
+
+export const verifyButton = (snapshot) =>
+  snapshot.state === "ready" &&
+  may("POST /snapshots/{snapshot}/verify") &&
+  button("Verify", () => openAction(verify(snapshot)));
 
 const remove = ({ uuid, name }) => ({
   title: `Delete snapshot ${name}`,

@@ -225,6 +225,8 @@ export const INSTANCES = {
     `The snapshot${named(name)} was imported${phrase(" (", fileSize, ")")(bytes)}`,
   "snapshot deleted": ({ name, reason }) =>
     `The snapshot${named(name)} was deleted${reason === "rotation" ? " to make way for a newer one" : ""}`,
+  "snapshot damaged": ({ names }) => `A damaged file in the store spoils ${names?.join(", ") ?? "snapshots"}`,
+  "snapshot repaired": ({ names }) => `A damaged file of ${names?.join(", ") ?? "snapshots"} is sound again`,
   "snapshot restored from its manifest": ({ name }) =>
     `The snapshot${named(name)} was found in the store, and is listed again`,
   "snapshot missing from the store": ({ name }) =>

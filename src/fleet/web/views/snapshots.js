@@ -1,13 +1,24 @@
 // The snapshots of a namespace or an instance, and one snapshot.
 
-import { exportButton, mayExport, snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
+import { exportButton, mayExport, snapshotActions, takeSnapshotButton, verifyButton } from "../actions/snapshot.js";
 import { get, session } from "../lib/api.js";
 import { el, nodesOf } from "../lib/dom.js";
 import { amount, counted, fileSize, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { followOperation, operationStatus } from "../ui/operation.js";
-import { badge, copyable, facts, instanceLink, link, pageHeader, section, table, when } from "../ui/widgets.js";
+import {
+  badge,
+  copyable,
+  facts,
+  instanceLink,
+  link,
+  notice,
+  pageHeader,
+  section,
+  table,
+  when,
+} from "../ui/widgets.js";
 
 const SNAPSHOTS_FOLLOWED = 4; // The progress of each takes a request.
 
@@ -15,7 +26,12 @@ const isReady = ({ state }) => state === "ready";
 const isBeingTaken = (snapshot) => !isReady(snapshot) && !snapshot.imported;
 const source = ({ imported, instance_uuid: uuid, instance_name: name }) =>
   imported ? "imported" : instanceLink(uuid, name);
-const badges = ({ state, scheduled }) => [badge(state), scheduled && badge("scheduled")];
+const badges = ({ state, scheduled, spoiled, verifying }) => [
+  spoiled ? badge("spoiled", "bad") : badge(state),
+  scheduled && badge("scheduled"),
+  verifying && badge("verifying", "busy"),
+];
+const hasIncrements = (snapshot) => snapshot.chain_bytes > snapshot.stored_bytes;
 
 function snapshotTable(snapshots, { withInstance = false } = {}) {
   const followed = snapshots.filter(isBeingTaken).slice(-SNAPSHOTS_FOLLOWED);
@@ -28,7 +44,8 @@ function snapshotTable(snapshots, { withInstance = false } = {}) {
     ],
     Instance: withInstance && ((snapshot) => [source(snapshot), session?.admin && el("small", snapshot.namespace)]),
     Size: (snapshot) => [
-      isReady(snapshot) && fileSize(snapshot.stored_bytes),
+      isReady(snapshot) && fileSize(snapshot.chain_bytes ?? snapshot.stored_bytes),
+      isReady(snapshot) && hasIncrements(snapshot) && el("small", `added ${fileSize(snapshot.stored_bytes)}`),
       snapshot.disks.length > 1 && el("small", counted(snapshot.disks.length, "disk")),
     ],
     Taken: (snapshot) => when(snapshot.taken_at),
@@ -63,9 +80,20 @@ export const snapshotsView = () => [
 const contentFacts = (snapshot) => ({
   File: snapshot.disks.length === 1 && `${fileSize(snapshot.size_bytes)}, qcow2`,
   "SHA-256": snapshot.disks.length === 1 && copyable(snapshot.sha256),
+  Added: `${fileSize(snapshot.stored_bytes)}${hasIncrements(snapshot) ? ", on top of earlier snapshots" : ""}`,
+  Verified: snapshot.verified_at ? when(snapshot.verified_at) : "not since it was stored",
   "File systems": snapshot.frozen ? "frozen by the guest agent" : "not frozen",
   Kept: snapshot.rotating ? "until later scheduled snapshots replace it" : "until you delete it",
 });
+
+const damageNotice = ({ damaged_files: files }) =>
+  notice(
+    "bad",
+    el("p", el("b", "Damage spoils this snapshot."), " Take a new one, or have the admin put these files back."),
+    ...files.map(({ snapshot_uuid: uuid, file, damage }) =>
+      el("p", copyable(`${uuid}/${file}`), `: ${damage.replace("_", " ")}`),
+    ),
+  );
 
 const details = (snapshot) =>
   facts({
@@ -94,8 +122,9 @@ export const snapshotView = (id) =>
     const snapshot = await get(`/snapshots/${id}`);
     id = snapshot.uuid; // The address may hold a name, which another snapshot can take later.
     return [
-      pageHeader(snapshot.name, badges(snapshot), snapshotActions(snapshot)),
+      pageHeader(snapshot.name, badges(snapshot), [verifyButton(snapshot), snapshotActions(snapshot)]),
       isBeingTaken(snapshot) && followOperation(snapshot, { inDialog: false }),
+      snapshot.spoiled && damageNotice(snapshot),
       section("Details", el("div.card", details(snapshot))),
       isReady(snapshot) && snapshot.disks.length > 1 && section("Disks", diskTable(snapshot)),
     ];

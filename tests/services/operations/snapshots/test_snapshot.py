@@ -7,7 +7,7 @@ from threading import Barrier, BrokenBarrierError
 import pytest
 
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots import snapshot_usage
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
@@ -64,8 +64,8 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
     racing = [take_snapshot(site.context, uuid, None, None).operation_id for uuid in (first, second)]
     both_arrive = Barrier(2, timeout=60)
     both_have_read = Barrier(2, timeout=0.5)  # the lock keeps the second one out, so the first goes on alone
-    reserve = disk_snapshots.reserve
-    read = disk_snapshots.bytes_beside
+    reserve = snapshot_usage.reserve
+    read = snapshot_usage.bytes_beside
 
     def reserve_together(db, sized, *args):
         if sized.stored_bytes == sized.size_bytes:  # the disk comes before its sums
@@ -80,8 +80,8 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
         return used_bytes
 
     with monkeypatch.context() as patch, ThreadPoolExecutor(2) as pool:
-        patch.setattr(disk_snapshots, "reserve", reserve_together)
-        patch.setattr(disk_snapshots, "bytes_beside", read_together)
+        patch.setattr(snapshot_usage, "reserve", reserve_together)
+        patch.setattr(snapshot_usage, "bytes_beside", read_together)
         assert sorted(pool.map(site.carry_out, racing)) == ["done", "failed"]
 
     assert len(listed(site)) == fitting

@@ -7,7 +7,7 @@ import pytest
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots import snapshot_usage
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.storage_pools import PoolSample
@@ -57,7 +57,7 @@ def test_every_held_disk_is_stored_counted_and_rebuilt(site: Outage, uuid: str) 
     (first,) = listed(site)
     files = {path.name: path.stat().st_size for path in (store_of(site).folder / first.uuid).glob("*.qcow2")}
     assert files.keys() == {"disk-root.qcow2", "disk-data.qcow2", "disk-logs.qcow2"}
-    assert disk_snapshots.bytes_by_namespace(site.db) == {"system": sum(files.values())}
+    assert snapshot_usage.bytes_by_namespace(site.db) == {"system": sum(files.values())}
     assert (first.left_out, store_of(site).manifest(first.uuid).format) == ((CACHE,), 2)
 
     set_limit(site, "0.001")  # enough for one more disk

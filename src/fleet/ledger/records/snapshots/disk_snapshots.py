@@ -8,7 +8,7 @@ The column `size_bytes` has the sum of all disks, so that the limits need not re
 | lock                       | excludes                                                               |
 |----------------------------|------------------------------------------------------------------------|
 | the namespace              | a second snapshot of that name, and reservations that exceed its limit |
-| the snapshot's row         | a plan that begins to read it, while it is deleted                     |
+| the snapshot's row         | a plan that begins to read it, or a new hold, while it is deleted      |
 """
 
 import json
@@ -22,7 +22,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
-from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_schedules
+from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_holds, snapshot_schedules
 from fleet.model.descent import Span
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
@@ -36,7 +36,7 @@ _IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
 _IS_BEING_TAKEN = f"""(
     EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)
     OR (s.operation_uuid = '' AND s.{_IS_RECEIVING}))"""
-_EXISTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
+COUNTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
 _PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid, cpus, memory_mb, disk_gb, image,
     image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256,
     data_disks"""
@@ -47,19 +47,21 @@ IS_SPOILED = """(
         SELECT 1 FROM snapshot_holds h JOIN snapshot_checks c ON c.snapshot_uuid = h.snapshot_uuid AND c.disk = h.disk
         WHERE h.holder = s.uuid AND c.damage IS NOT NULL))"""
 IS_GOOD = f"(s.state = 'ready' AND NOT {IS_SPOILED})"
-SELECT_ANY = f"""
-    SELECT {_PLAIN}, created_at, taken_at, descent, links, kept_disks, verified_at, {IS_SPOILED} AS spoiled,
+_SELECT_ANY = f"""
+    SELECT {_PLAIN}, created_at, taken_at, descent, links, kept_disks, verified_at, verify_requested_at,
+        {IS_SPOILED} AS spoiled,
         rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
             AS rotating
     FROM disk_snapshots s
 """
-_SELECT = f"{SELECT_ANY} WHERE {_EXISTS}"
+_SELECT = f"{_SELECT_ANY} WHERE {COUNTS}"
 _NEWEST_FIRST = "ORDER BY created_at DESC, uuid DESC"
 
 GET = Sql(f"{_SELECT} AND uuid = :uuid")
-STORED = Sql(f"{SELECT_ANY} WHERE state IN ('ready', 'hidden') AND uuid IN :uuids")
+STORED = Sql(f"{_SELECT_ANY} WHERE state IN ('ready', 'hidden') AND uuid IN :uuids")
+STORED_OF = Sql(f"{_SELECT_ANY} WHERE state IN ('ready', 'hidden') AND instance_uuid = :instance")
 LAST_GOOD = Sql(f"""
-    {SELECT_ANY} WHERE uuid IN (
+    {_SELECT_ANY} WHERE uuid IN (
         SELECT uuid FROM (
             SELECT uuid, ROW_NUMBER() OVER (PARTITION BY instance_uuid {_NEWEST_FIRST}) AS place
             FROM disk_snapshots s WHERE instance_uuid IN :instances AND {IS_GOOD}
@@ -74,15 +76,15 @@ LIST = Sql(f"""
 DELETED_INSTANCES = Sql(f"""
     SELECT instance_uuid FROM (
         SELECT instance_uuid, created_at FROM disk_snapshots s
-        WHERE instance_name = :name [AND namespace = :namespace] AND {_EXISTS}
+        WHERE instance_name = :name [AND namespace = :namespace] AND {COUNTS}
             AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
         UNION ALL
         SELECT s.instance_uuid, s.created_at FROM instances i JOIN disk_snapshots s ON s.instance_uuid = i.uuid
-        WHERE i.name = :name [AND i.namespace = :namespace] AND i.state = 'deleted' AND {_EXISTS}
+        WHERE i.name = :name [AND i.namespace = :namespace] AND i.state = 'deleted' AND {COUNTS}
     ) named GROUP BY instance_uuid ORDER BY MAX(created_at) DESC LIMIT {ROWS_MAX}
 """)
 LATEST_WITHIN = Sql(f"""
-    {_SELECT} AND instance_uuid = :instance_uuid AND state = 'ready' AND taken_at > :after_us
+    {_SELECT} AND instance_uuid = :instance_uuid AND {IS_GOOD} AND taken_at > :after_us
         [AND taken_at <= :until_us]
     {_NEWEST_FIRST} LIMIT 1
 """)
@@ -94,15 +96,7 @@ SCHEDULED_WITH_DATA = Sql(f"""
     {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND scheduled = 1 AND data_disks IS NOT NULL
     {_NEWEST_FIRST} LIMIT {KEEP_MAX + ROWS_MAX}
 """)
-USED_BYTES = Sql(f"""
-    SELECT COALESCE(SUM(size_bytes + variables_size_bytes), 0) FROM disk_snapshots s
-    WHERE namespace = :namespace AND uuid <> :but AND {_EXISTS}
-""")
-NAMESPACE_BYTES = Sql("""
-    SELECT namespace, SUM(size_bytes + variables_size_bytes) AS size_bytes FROM disk_snapshots
-    WHERE state = 'ready' GROUP BY namespace
-""")
-LOCK = Sql("SELECT state, rotating FROM disk_snapshots WHERE uuid = :uuid {for_update}")
+LOCK = Sql("SELECT state, rotating, pinned FROM disk_snapshots WHERE uuid = :uuid {for_update}")
 HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
 READERS = Sql("""
@@ -117,11 +111,13 @@ READERS = Sql("""
 _AFTER_LAST = """{greatest}({now},
     (SELECT COALESCE(MAX(s.created_at), 0) + 1 FROM disk_snapshots s WHERE s.instance_uuid = :instance_uuid))"""
 INSERT = Sql(f"""
-    INSERT INTO disk_snapshots ({_PLAIN}, links, sums_bytes, rotating, descent, taken_at, created_at)
-    SELECT {_VALUES}, :links, :sums_bytes, :rotating, :descent, :taken_at_us,
+    INSERT INTO disk_snapshots ({_PLAIN}, links, sums_bytes, kept_disks, kept_bytes, rotating, descent, taken_at,
+        created_at)
+    SELECT {_VALUES}, :links, :sums_bytes, :kept_disks, :kept_bytes, :rotating, :descent, :taken_at_us,
         COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
     FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
-        SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
+        SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {COUNTS}
+            AND :state <> 'hidden')
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
 _SIZES = each("# = :#", ("size_bytes", "variables_size_bytes", "sums_bytes", "data_disks", "links"))
@@ -145,9 +141,14 @@ ABANDON = Sql(f"UPDATE disk_snapshots SET state = 'deleted' {_UNFINISHED}")
 LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 [AND instance_uuid = :instance]")
 KEEP = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE uuid = :uuid AND rotating = 1 AND state = 'ready'")
 DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
+HIDE = Sql("""
+    UPDATE disk_snapshots SET state = 'hidden', rotating = 0, verify_requested_at = NULL,
+        kept_bytes = size_bytes + variables_size_bytes + sums_bytes
+    WHERE uuid = :uuid
+""")
 DELETED = Sql(f"SELECT uuid FROM disk_snapshots WHERE state = 'deleted' LIMIT {ROWS_MAX}")
 FAILED = Sql(f"SELECT uuid FROM disk_snapshots s WHERE state = 'creating' AND NOT {_IS_BEING_TAKEN} LIMIT {ROWS_MAX}")
-STATES = Sql("SELECT uuid, state FROM disk_snapshots")
+STATES = Sql("SELECT uuid, state FROM disk_snapshots WHERE 1 = 1 [AND uuid IN :uuids]")
 FORGET = Sql("DELETE FROM disk_snapshots WHERE uuid IN :uuids AND state = :state")
 
 
@@ -191,8 +192,11 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
                 saved_guests.restore(batch, snapshot.uuid, guest)
             if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
                 snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
+            if snapshot.has_increments:
+                snapshot_holds.follow_links(batch, snapshot)
         case Completing(snapshot):
             COMPLETE.into(batch, _row(snapshot))
+            snapshot_holds.follow_links(batch, snapshot)
             snapshot_schedules.forget_need(batch, snapshot.instance_uuid)
             if snapshot.scheduled:
                 snapshot_schedules.note_success(batch, snapshot.instance_uuid)
@@ -211,6 +215,11 @@ def get(source: Source, uuid: str) -> DiskSnapshot | None:
 def stored(source: Source, uuids: Collection[str]) -> dict[str, DiskSnapshot]:
     """Return those that have files in the store, whether they are ready or hidden."""
     return {snapshot.uuid: snapshot for snapshot in _load(STORED, source, uuids=uuids)}
+
+
+def stored_of(source: Source, instance_uuid: str) -> dict[str, DiskSnapshot]:
+    """Like `stored`, for one instance. No chain leads from one instance to another."""
+    return {snapshot.uuid: snapshot for snapshot in _load(STORED_OF, source, instance=instance_uuid)}
 
 
 def last_good(source: Source, instance_uuids: Collection[str]) -> dict[str, DiskSnapshot]:
@@ -245,6 +254,7 @@ def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:
 
 
 def latest_within(db: Database, span: Span) -> DiskSnapshot | None:
+    """It passes over spoiled snapshots."""
     return next(iter(_load(LATEST_WITHIN, db, **asdict(span))), None)
 
 
@@ -275,41 +285,8 @@ def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
     db.unit(lambda conn: BEGIN.run(conn, _row(snapshot)))
 
 
-def bytes_beside(source: Source, new: DiskSnapshot) -> int:
-    """Return what counts against the namespace's limit besides `new`. What a scheduled snapshot replaces does not."""
-    # Uploads complete without the namespace's lock. Read first, one that does so is counted in full, never too low.
-    unfinished = listing(source, new.namespace, ROWS_MAX, state=DiskSnapshotState.CREATING)
-    used = int(USED_BYTES.scalar(source, namespace=new.namespace, but=new.uuid))
-    replaced_bytes = _replaced_bytes(source, new)
-    for other in unfinished:
-        if other.instance_uuid != new.instance_uuid:
-            # It may yet fail, so the larger of the old and the new one counts.
-            replaced_bytes += min(other.stored_bytes, _replaced_bytes(source, other))
-    return used - replaced_bytes
-
-
-def _replaced_bytes(source: Source, new: DiskSnapshot) -> int:
-    replaced = beyond_rotation(source, new.instance_uuid, coming=1) if new.scheduled else []
-    return sum(old.stored_bytes for old in replaced)
-
-
-def bytes_by_namespace(db: Database) -> dict[str, int]:
-    return {row["namespace"]: int(row["size_bytes"]) for row in NAMESPACE_BYTES.all(db)}
-
-
-def reserve(db: Database, sized: DiskSnapshot, limit_bytes: int | None) -> int | None:
-    """Count an upload against its namespace's limit. None: it fits. Otherwise return the bytes that others use."""
-
-    def work(conn: Connection) -> int | None:
-        if limit_bytes is not None:
-            namespaces.TOUCH.run(conn, name=sized.namespace)
-            used = bytes_beside(conn, sized)
-            if used + sized.stored_bytes > limit_bytes:
-                return used
-        RESERVE.run(conn, _row(sized))
-        return None
-
-    return db.unit(work)
+def reserve(conn: Connection, sized: DiskSnapshot) -> None:
+    RESERVE.run(conn, _row(sized))
 
 
 def imports_beside(db: Database, new: DiskSnapshot) -> int:
@@ -344,7 +321,10 @@ def abandon(db: Database, uuid: str) -> None:
 
 
 def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
-    """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it."""
+    """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it.
+
+    One with sums is only hidden at first, because the store may have a child that the ledger does not know.
+    """
 
     def work(conn: Connection) -> None:
         row = LOCK.first(conn, uuid=snapshot.uuid)
@@ -352,14 +332,21 @@ def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -
             return
         if reason == ROTATION and not row["rotating"]:
             raise Conflict(f"snapshot {snapshot.name} has just left the rotation")
+        if reason == ROTATION and _is_last_good(conn, snapshot):
+            raise Conflict(f"snapshot {snapshot.name} is the last good one of its instance")
         reader = READERS.scalar(conn, uuid=snapshot.uuid, namespace=snapshot.namespace)
         if reader is not None:
             problem = f"instance {reader} is getting its disk from snapshot {snapshot.name}; wait until that has ended"
             raise Conflict(problem, state="in_use")
-        DELETE.run(conn, uuid=snapshot.uuid)
+        statement = HIDE if row["pinned"] or snapshot.links else DELETE
+        statement.run(conn, uuid=snapshot.uuid)
         _record(conn, "snapshot deleted", snapshot, reason, by)
 
     db.unit(work)
+
+
+def _is_last_good(conn: Connection, snapshot: DiskSnapshot) -> bool:
+    return any(good.uuid == snapshot.uuid for good in last_good(conn, [snapshot.instance_uuid]).values())
 
 
 def end_rotations(db: Database) -> None:
@@ -374,9 +361,9 @@ def failed(db: Database) -> Sequence[str]:
     return FAILED.scalars(db)
 
 
-def states(db: Database) -> Mapping[str, DiskSnapshotState]:
-    """Return the stored state of every row, by uuid."""
-    return {row["uuid"]: DiskSnapshotState(row["state"]) for row in STATES.all(db)}
+def states(db: Database, uuids: Collection[str] | None = None) -> Mapping[str, DiskSnapshotState]:
+    """Return the stored state of these rows, or of all, by uuid."""
+    return {row["uuid"]: DiskSnapshotState(row["state"]) for row in STATES.all(db, uuids=uuids)}
 
 
 def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> None:
@@ -422,6 +409,8 @@ def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     links = {"disks": row["links"], "is_planned": snapshot.state is DiskSnapshotState.CREATING}
     return row | {
         "links": to_json(links) if snapshot.links else None,
+        "kept_disks": None if snapshot.kept_disks is None else to_json(snapshot.kept_disks),
+        "kept_bytes": snapshot.stored_bytes,
         "sums_bytes": sum(link.sums.size_bytes for link in snapshot.links.values()),
         "descent": descents.to_column(snapshot.descent),
         "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),

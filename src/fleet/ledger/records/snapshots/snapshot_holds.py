@@ -1,9 +1,9 @@
 """Holds keep the files of a snapshot, even if it is deleted.
 
-| holder                        | holds                                          | until                    |
-|-------------------------------|------------------------------------------------|--------------------------|
-| a snapshot with an increment  | that disk in each ancestor, not only its parent | it is deleted, or fails  |
-| a reader, under its own name  | whole snapshots, and what these hold           | it lets go, or `expires_at` |
+| holder                       | holds                                           | until                           |
+|------------------------------|-------------------------------------------------|---------------------------------|
+| a snapshot with an increment | that disk in each ancestor, not only its parent | the increment is gone, or fails |
+| a reader, under its own name | whole snapshots, and what these hold            | its release, or `expires_at`    |
 
 A hold is taken under the lock of a ready snapshot, whose own holds keep its ancestors meanwhile.
 
@@ -16,11 +16,13 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import Batch, Sql
+from fleet.model.disk_snapshot import DiskSnapshot
 
 WHOLE: Final = "*"  # in place of a disk's name: all files
 
 PIN = Sql("UPDATE disk_snapshots SET pinned = 1 WHERE uuid = :uuid AND state = 'ready'")
+PIN_PARENT = Sql("UPDATE disk_snapshots SET pinned = 1 WHERE uuid = :uuid AND state IN ('ready', 'hidden')")
 INSERT = Sql("""
     INSERT {ignore} INTO snapshot_holds (holder, snapshot_uuid, disk, expires_at)
     VALUES (:holder, :uuid, :disk, {now} + :lasts_us)
@@ -29,7 +31,13 @@ INHERIT = Sql("""
     INSERT {ignore} INTO snapshot_holds (holder, snapshot_uuid, disk, expires_at)
     SELECT :holder, snapshot_uuid, disk, {now} + :lasts_us FROM snapshot_holds WHERE holder = :uuid [AND disk = :disk]
 """)
+DROP_OTHER_DISKS = Sql("DELETE FROM snapshot_holds WHERE holder = :holder [AND disk NOT IN :disks]")
+DROP_OTHER_CHAINS = Sql("""
+    DELETE FROM snapshot_holds WHERE holder = :holder AND disk = :disk AND snapshot_uuid <> :uuid
+        AND snapshot_uuid NOT IN (SELECT snapshot_uuid FROM snapshot_holds WHERE holder = :uuid AND disk = :disk)
+""")
 HELD_BY = Sql("SELECT DISTINCT snapshot_uuid FROM snapshot_holds WHERE holder = :holder [AND disk = :disk]")
+IS_HELD = Sql("SELECT 1 FROM snapshot_holds WHERE snapshot_uuid = :uuid LIMIT 1")
 RENEW = Sql("UPDATE snapshot_holds SET expires_at = {now} + :lasts_us WHERE holder = :holder AND expires_at > {now}")
 RELEASE = Sql("DELETE FROM snapshot_holds WHERE holder = :holder")
 
@@ -45,6 +53,16 @@ def hold_parent(db: Database, child_uuid: str, parent_uuid: str, disk_name: str)
         return True
 
     return db.unit(work)
+
+
+def follow_links(target: Connection | Batch, snapshot: DiskSnapshot) -> None:
+    """Make a snapshot hold exactly the chains of its increments. An earlier attempt may have chosen other parents."""
+    disk_names = [name for name in snapshot.links if snapshot.is_increment(name) and snapshot.has_file_of(name)]
+    DROP_OTHER_DISKS.into(target, holder=snapshot.uuid, disks=disk_names or None)
+    for name in disk_names:
+        values = {"holder": snapshot.uuid, "uuid": snapshot.links[name].parent, "disk": name, "lasts_us": None}
+        for statement in (PIN_PARENT, INSERT, INHERIT, DROP_OTHER_CHAINS):
+            statement.into(target, values)
 
 
 def hold(db: Database, holder: str, uuids: Collection[str], seconds: int) -> None:
@@ -63,6 +81,10 @@ def hold(db: Database, holder: str, uuids: Collection[str], seconds: int) -> Non
 
 def held_by(db: Database, holder: str, disk_name: str | None = None) -> list[str]:
     return HELD_BY.scalars(db, holder=holder, disk=disk_name)
+
+
+def is_held(db: Database, uuid: str) -> bool:
+    return IS_HELD.first(db, uuid=uuid) is not None
 
 
 def renew(db: Database, holder: str, seconds: int) -> bool:

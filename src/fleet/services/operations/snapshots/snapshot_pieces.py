@@ -71,7 +71,7 @@ def drop_parent(operation: HeldOperation, disk: str) -> None:
     snapshot = being_taken(operation)
     if not snapshot.is_increment(disk):
         raise Forbidden(f"disk {disk} has no parent")
-    verification.suspect(operation.db, snapshot, disk)
+    verification.suspect(operation.db, chains.chain_of(operation.db, snapshot, disk)[1])
     lease = Lease(operation.leased.uuid, operation.leased.number)
     for part in (snapshot.part_of(disk), sums_part(snapshot.part_of(disk))):
         _incoming(operation.scope, snapshot, PartUpload(lease, part)).discard()

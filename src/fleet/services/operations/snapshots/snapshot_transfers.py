@@ -106,7 +106,7 @@ def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, sha256: str, s
 @operation_call("snapshot.report_damage", *OperationKind)
 def report_damage(operation: HeldOperation, disk_name: Text) -> None:
     """The node's word spoils no snapshot: it only has the files verified next."""
-    verification.suspect(operation.db, _being_installed(operation, disk_name), disk_name)
+    verification.suspect(operation.db, _being_installed(operation, disk_name))
 
 
 def _being_installed(operation: HeldOperation, disk_name: str | None = None) -> DiskSnapshot:

@@ -1,0 +1,76 @@
+"""What the verification of snapshots has found, and whether it keeps up."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks
+from fleet.model.condition import Condition, Severity
+from fleet.model.condition import ConditionKind as Kind
+from fleet.model.disk_snapshot import Damage
+from fleet.services.conditions.probes import Probe
+
+OVERDUE_DAYS: Final = 9
+STALLED_SECONDS: Final = 86_400
+BACKLOG_PAUSE_SECONDS: Final = 240.0
+NAMES_MAX: Final = 30
+
+_IN_WORDS: Final = {
+    Damage.MISSING: "is missing",
+    Damage.WRONG_SIZE: "has the wrong size",
+    Damage.ALTERED: "has the wrong SHA-256",
+    Damage.UNREADABLE: "cannot be read",
+    Damage.ORPHANED: "builds on a snapshot that is gone",
+}
+
+
+def damage_probe(db: Database) -> Probe:
+    return Probe({Kind.SNAPSHOT_DAMAGED}, partial(_find_damage, db))
+
+
+def backlog_probe(db: Database) -> Probe:
+    return Probe({Kind.SNAPSHOTS_UNVERIFIED}, partial(_find_backlog, db), BACKLOG_PAUSE_SECONDS)
+
+
+def _find_damage(db: Database) -> Iterator[Condition]:
+    checks = snapshot_checks.damaged(db)
+    if not checks:
+        return
+    owners = disk_snapshots.stored(db, {check.snapshot_uuid for check in checks})
+    last_good = disk_snapshots.last_good(db, {owner.instance_uuid for owner in owners.values()})
+    for check in checks:
+        owner = owners.get(check.snapshot_uuid)
+        spoiled = snapshot_checks.spoiled_by(db, owner, check.part) if owner else []
+        if owner is None or check.damage is None or not spoiled:
+            continue
+        names = ", ".join(snapshot.name for snapshot in spoiled[:NAMES_MAX])
+        if len(spoiled) > NAMES_MAX:
+            names += f" and {len(spoiled) - NAMES_MAX} more"
+        good = last_good.get(owner.instance_uuid)
+        outlook = ""
+        if good is not None:
+            outlook = f" The last good snapshot of instance {owner.instance_name} is {good.name}."
+        elif not owner.is_imported:
+            outlook = f" Instance {owner.instance_name} has no good snapshot left."
+        yield Condition(
+            kind=Kind.SNAPSHOT_DAMAGED,
+            key=f"{owner.uuid}:{check.part}",
+            severity=Severity.WARNING if good else Severity.CRITICAL,
+            object=owner.namespace,
+            sentence=f"The file {owner.uuid}/{owner.file_name(check.part)} in the snapshot store "
+            f"{_IN_WORDS[check.damage]}, and spoils {names} in namespace {owner.namespace}.{outlook}",
+            next_step=f"Put the file back from a copy of the store, and run `fleet snapshot verify {spoiled[0].uuid}`. "
+            "Or take a new snapshot, and delete the spoiled ones.",
+        )
+
+
+def _find_backlog(db: Database) -> Iterator[Condition]:
+    if snapshot_checks.overdue(db, OVERDUE_DAYS * 86_400, STALLED_SECONDS):
+        yield Condition(
+            kind=Kind.SNAPSHOTS_UNVERIFIED,
+            severity=Severity.WARNING,
+            sentence="The weekly verification of snapshots is behind, so damage may go unnoticed.",
+            next_step="`journalctl -u sf-api -g snapshots.not_verified` shows whether the store fails. "
+            "If it does not, raise SNAPSHOT_VERIFY_RATE_MB.",
+        )
