@@ -82,17 +82,20 @@ def libvirt_node(
     *,
     database_url: str = "",
     settings: Mapping[str, str] | None = None,
+    stored_settings: Mapping[str, str] | None = None,
     worker: Sequence[str] = (),
+    api: Sequence[str] = (),
     ceph: Ceph | None = None,
 ) -> Iterator[LibvirtNode]:
-    """Run a libvirt node for the duration of the block, then clean up. `settings` override those of the node."""
+    """Run a libvirt node during the block. `settings` are those of the node, `stored_settings` those of the cluster."""
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
     plane = preset_plane(
         folder / "control",
-        {"SCHEDULER_TARGET_LOAD": "0"},  # the node reports the load of this machine
+        {"SCHEDULER_TARGET_LOAD": "0", **(stored_settings or {})},  # the node reports the load of this machine
         database_url=database_url,
         workers=False,
+        api_command=tuple(api),
         log_level="warning",
     )
     try:

@@ -58,10 +58,14 @@ def first_block(disk: Disk) -> bytes:
     return json.dumps(disk.history).encode() + b"\n"
 
 
+def history_in(block: bytes) -> History:
+    return tuple(json.loads(block.partition(b"\n")[0]))
+
+
 def read_file(path: Path) -> Disk:
     """Each snapshot changes the disk's first block, so that is the first cluster of an increment too."""
     with path.open("rb") as file:
         header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
         file.seek(BLOCK_BYTES)
         block = zstandard.ZstdDecompressor().decompressobj().decompress(file.read(2 * BLOCK_BYTES))
-    return Disk(header.disk_bytes // GIB, tuple(json.loads(block.partition(b"\n")[0])))
+    return Disk(header.disk_bytes // GIB, history_in(block))

@@ -3,7 +3,6 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
-from fleet.disk_stream.chain import StoredDisk
 from fleet.hypervisor.contract import DiskCopyOut
 from fleet.hypervisor.simulated.disks import SimulatedDisk
 from fleet.model.disks import ROOT
@@ -11,9 +10,8 @@ from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB
 from fleet.storage.incoming_disk import IncomingDisk
-from tests.overlap.disks import first_block, read_file
+from tests.overlap.disks import Disk, first_block, history_in
 from tests.overlap.host_disks import HostDisks
-from tests.support.storage.stored_disks import stored_file
 
 
 class HostCopies(HostDisks):
@@ -83,12 +81,9 @@ class HostCopies(HostDisks):
         self.require_online(*(disk.pool for disk in disks))
         files = {}
         for disk in disks:
-            draft = self.scratch / f"{next(self.numbers)}.qcow2"
-            [stored] = source.disks[disk.name].files
-            draft.write_bytes(stored.read(0, stored.size_bytes))
-            local = StoredDisk([stored_file(draft.read_bytes(), stored.sha256)])
-            list(IncomingDisk(local, disk, no_progress, never).blocks())  # it would call these by the real clock
-            files[disk.name] = replace(read_file(draft), size_gb=disk.size_gb).after(self._entry("install"))
+            # It would report progress and ask for a cancel by the real clock.
+            [(_index, block)] = IncomingDisk(source.disks[disk.name], disk, no_progress, never).blocks()
+            files[disk.name] = Disk(disk.size_gb, history_in(block)).after(self._entry("install"))
         source.before_swap()
         raise_if_cancelled(cancelled)
         self.poll("copying")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
@@ -139,7 +140,7 @@ class SimulatedHypervisor(Hypervisor):
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
     ) -> None:
-        """The files are received and checked, and then dropped."""
+        """The variables are received and checked, and then dropped."""
         if not replaces and spec.uuid in read_state(self.path).domains:
             return
         self._wait("install_disk", "downloading the snapshot", progress, cancelled)
@@ -150,23 +151,33 @@ class SimulatedHypervisor(Hypervisor):
         try:
             if source.variables is not None:
                 receive_file(source.variables, temporary, no_progress, cancelled)
+            drafts = {}
             for disk in disks:
-                for _block in IncomingDisk(source.disks[disk.name], disk, progress, cancelled).blocks():
-                    pass
+                draft = SimulatedDisk(temporary.with_name(f"{disk.name}.draft"), disk.size_gb * GIB)
+                draft.path.write_bytes(b"")
+                for index, block in IncomingDisk(source.disks[disk.name], disk, progress, cancelled).blocks():
+                    draft.write(index * BLOCK_BYTES, block)
+                drafts[disk] = draft.path
             source.before_swap()
+            self._swap_in(spec, drafts, replaces=replaces)
         finally:
             self.discard_copy(spec.uuid)
+
+    def _swap_in(self, spec: DomainSpec, drafts: Mapping[Disk, Path], *, replaces: bool) -> None:
         with self._call("install_disk", delayed=False) as state:
             if replaces:
                 if state.get(spec.uuid).state.holds_capacity:
                     raise refused(f"{spec.name} is running; stop it first")
                 state.domains[spec.uuid] = replace(state.get(spec.uuid), stopped_by=None)
-                if ROOT in source.disks:
+                if any(disk.name == ROOT for disk in drafts):
                     state.own_disks.add(spec.uuid)
-                for disk in disks:
+                for disk in drafts:
                     state.define_disk(spec.uuid, disk)
                 self._count_occupied(state, spec.uuid)
-            state.write_files(spec.uuid, disks)
+            state.write_files(spec.uuid, drafts)
+            self._disks_of(spec.uuid).mkdir(exist_ok=True)
+            for disk, draft in drafts.items():
+                draft.replace(self._disk_path(spec.uuid, disk.name))
 
     def _copies_of(self, uuid: str) -> Path:
         return self.path.with_name(f"{self.path.stem}.{uuid}.copies")

@@ -1,0 +1,72 @@
+"""Real daemons stream the disks of a real guest: from a folder and from Ceph, and beside the previous release."""
+
+import pytest
+
+from fleet.disk_stream.sums import BLOCK_BYTES
+from fleet.model.units import GIB
+from tests.benchmarks.peer import PEER
+from tests.libvirt_node import LibvirtNode, libvirt_node
+from tests.provision import cannot_run
+from tests.support.guests.data_guest import IMAGE, DataGuest, data_blocks, register_image, write_raw
+from tests.support.programs.releases import Release, installed
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
+
+INCREMENTS = {"INCREMENTAL_SNAPSHOTS": "true"}
+
+
+def assert_holds(node: LibvirtNode, name: str, expected) -> None:
+    """qemu-img checks the stored file, and compares the export."""
+    [stored] = (node.plane.state / "snapshots" / node.caller.snapshots.get(name).uuid).glob("*.qcow2")
+    node.host.run(["qemu-img", "check", "-q", "-f", "qcow2", stored])
+    exported = expected.with_name(f"{name}.qcow2")
+    node.caller.snapshots.export(name, exported)
+    node.host.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", exported, expected])
+
+
+def test_chain_continues_from_a_running_clone_in_ceph_to_a_stopped_guest_in_a_folder(ceph, tmp_path):
+    settings = {"NODE_STORAGE_POOLS": "vms=rbd:vms@ceph", "CEPH_FLEET_ID": "streamed"}
+    with libvirt_node(ceph.packages, ceph=ceph, settings=settings, stored_settings=INCREMENTS) as node:
+        instances = node.caller.instances
+        expected = tmp_path / "expected.raw"
+
+        def write(*commands: str) -> None:
+            node.host.run(["qemu-io", "-f", "raw", *(f"-c{command}" for command in commands), expected])
+            for command in (*commands, "flush"):
+                line = f'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend "{command}"'
+                node.host.run(["virsh", "qemu-monitor-command", uuid, "--hmp", line])
+
+        def take(name: str) -> int:
+            node.finish(node.caller.request("POST", "/instances/db/snapshots", {"name": name}))
+            assert_holds(node, name, expected)
+            folder = node.plane.state / "snapshots" / node.caller.snapshots.get(name).uuid
+            return next(folder.glob("*.qcow2")).stat().st_size // BLOCK_BYTES
+
+        register_image(node)
+        uuid = instances.create("db", image=IMAGE, cpus=1, memory_mb=64, disk_gb=1, pool="vms").wait().uuid
+        write_raw(expected, GIB, data_blocks(0))
+        write("write -P 7 1M 9M", "write -P 8 700M 4k")
+        take("first")
+        write("write -z 2M 1M", "write -P 9 5M 512")
+        assert take("second") == 6  # the header, the changed block, and four tables
+
+        node.finish(instances.move_disk("db", "root", pool="default").raw)
+        instances.stop("db", force=True).wait()
+        assert take("third") == 4
+        node.finish(instances.delete("db").raw)
+
+
+@pytest.mark.parametrize("old", ["api", "worker"])
+def test_daemon_of_the_previous_release_gets_a_full_copy(host_packages, tmp_path, old):
+    folder = installed(PEER)
+    if folder is None:
+        cannot_run(f"the wheel of {PEER} needs the git history")
+    command = {old: Release(PEER, folder).daemon(old)}
+    with libvirt_node(host_packages, stored_settings=INCREMENTS, **command) as node:
+        register_image(node)
+        guest = DataGuest(node, "db", 1, data_blocks(20))
+        guest.snapshot("first")
+
+        write_raw(tmp_path / "expected.raw", GIB, data_blocks(20))
+        assert {path.name for path in guest.folder_of("first").iterdir()} == {"disk.qcow2", "manifest.json"}
+        assert_holds(node, "first", tmp_path / "expected.raw")

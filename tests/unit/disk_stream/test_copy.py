@@ -1,0 +1,105 @@
+"""Chains of copies of a disk that changes at random. Their reader is the one of a restore."""
+
+import io
+import random
+from dataclasses import dataclass
+
+import pytest
+
+from fleet.disk_stream.chain import StoredDisk
+from fleet.disk_stream.copy import copy_blocks
+from fleet.disk_stream.nbd import Extent
+from fleet.disk_stream.qcow2_writer import Qcow2Writer
+from fleet.disk_stream.sums import BLOCK_BYTES, SumsReader, SumsWriter
+from fleet.model.disks import ROOT, Disk
+from fleet.model.progress import never, no_progress
+from fleet.storage.incoming_disk import IncomingDisk
+from tests.support.storage.stored_disks import stored_file
+
+SECTOR = 512
+
+
+@dataclass
+class MemoryDisk:
+    """Its extents end at any sector, and it calls some zeros data."""
+
+    content: bytearray
+    chance: random.Random
+    read_bytes: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.content)
+
+    def extents(self, offset: int) -> list[Extent]:
+        piece = self.content[offset : offset + self.chance.choice([1, 100, 128, 700]) * SECTOR]
+        return [Extent(len(piece), is_zero=piece.count(0) == len(piece) and self.chance.random() < 0.8)]
+
+    def read_into(self, offset: int, buffer: memoryview) -> None:
+        buffer[:] = self.content[offset : offset + len(buffer)]
+        self.read_bytes += len(buffer)
+
+
+def copy_of(disk: MemoryDisk, parent_sums: bytes | None) -> tuple[bytes, bytes]:
+    file = bytearray()
+    sums = bytearray()
+    writer = Qcow2Writer(disk.size_bytes, file.extend)
+    sums_writer = SumsWriter(sums.extend)
+    parent = None if parent_sums is None else SumsReader(io.BytesIO(parent_sums))
+    steps = list(copy_blocks(disk, writer, sums_writer, parent))
+    assert steps[-1].done_bytes == disk.size_bytes
+    header = writer.finish()
+    sums_writer.finish()
+    return header + file[len(header) :], bytes(sums)
+
+
+def restored(files: list[bytes], sums: bytes, size_bytes: int) -> bytearray:
+    content = bytearray(size_bytes + BLOCK_BYTES)
+    stored = StoredDisk([stored_file(file) for file in reversed(files)], stored_file(sums))
+    for index, block in IncomingDisk(stored, Disk(ROOT, 1), no_progress, never).blocks():
+        content[index * BLOCK_BYTES : (index + 1) * BLOCK_BYTES] = block
+    return content[:size_bytes]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_each_link_restores_its_disk_through_writes_discards_and_resizes(seed):
+    chance = random.Random(seed)
+    content = bytearray(20 * BLOCK_BYTES)
+    files = []
+    sums = None
+    for _ in range(15):
+        if chance.random() < 0.4:
+            size_bytes = chance.randrange(1000, 3000) * SECTOR
+            content = content[:size_bytes].ljust(size_bytes, b"\0")
+        for fill in (chance.randbytes, bytes):
+            start = chance.randrange(len(content))
+            end = min(len(content), start + chance.choice([1, SECTOR, 4 * BLOCK_BYTES]))
+            content[start:end] = fill(end - start)
+
+        file, sums = copy_of(MemoryDisk(content, chance), sums)
+
+        files.append(file)
+        assert restored(files, sums, len(content)) == content
+
+
+def test_an_increment_holds_only_the_changed_block():
+    chance = random.Random(1)
+    disk = MemoryDisk(bytearray(chance.randbytes(100 * BLOCK_BYTES)), chance)
+    _, sums = copy_of(disk, None)
+    unchanged, _ = copy_of(disk, sums)
+    disk.content[50 * BLOCK_BYTES] ^= 1
+    changed, _ = copy_of(disk, sums)
+
+    assert len(unchanged) == 4 * BLOCK_BYTES
+    assert len(changed) == len(unchanged) + 3 * BLOCK_BYTES  # a little more than a cluster, and its table
+
+
+def test_holes_are_not_read():
+    disk = MemoryDisk(bytearray(10 * BLOCK_BYTES), random.Random(1))
+    disk.extents = lambda _offset: [
+        Extent(BLOCK_BYTES + SECTOR, is_zero=True),
+        Extent(SECTOR, is_zero=False),
+        Extent(9 * BLOCK_BYTES - 2 * SECTOR, is_zero=True),
+    ]
+    copy_of(disk, None)
+    assert disk.read_bytes == BLOCK_BYTES
