@@ -23,6 +23,7 @@ from fleet import bootstrap
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison, measured_domains
 from fleet.agent.guests import GuestWatcher
+from fleet.agent.questions import answer_question
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
@@ -59,7 +60,7 @@ from fleet.queue.console import Ending
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
-from fleet.services.audit import domain_corrections, domain_differences
+from fleet.services.audit import domain_corrections, domain_differences, revival
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing
@@ -599,6 +600,19 @@ def backed_up(db: Database, folder: Path) -> None:
     carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
 
 
+def revived(db: Database, folder: Path) -> None:
+    hypervisor = SimulatedHypervisor(folder / "revived.json")
+    ctx = replace(context(db), ask=lambda _node, asked: answer_question(lambda _name: hypervisor, "", asked))
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    made = created(ctx, {"placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    hypervisor.delete(made.uuid)
+    (begun,) = revival.revive_guests(ctx, revival.Order(uuids=[made.uuid], rebuild=True))
+    assert begun.operation_id, begun
+    carry_out(worker, begun.operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+
+
 def outdated(db: Database, ctx: Context, folder: Path) -> None:
     """The domain has a protection that the ledger has lost."""
     hypervisor = SimulatedHypervisor(folder / "outdated.json")
@@ -695,6 +709,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: changed_on_its_node(db, ctx, tmp_path),
         lambda: halted(db, tmp_path, monkeypatch),
         lambda: backed_up(db, tmp_path),
+        lambda: revived(db, tmp_path),
         lambda: outdated(db, ctx, tmp_path),
         lambda: same_address(db, ctx),
         lambda: network_setup.whole_life(ctx),

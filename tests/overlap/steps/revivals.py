@@ -6,7 +6,7 @@ from fleet.services.audit import missing_guests, revival_placement
 from fleet.services.audit.revival import Order, revive_guests
 from tests.overlap import choices
 from tests.overlap.choices import one_of
-from tests.overlap.steps.base import ADMIN, instance_named, node_named, require, step
+from tests.overlap.steps.base import ADMIN, node_named, require, step
 
 
 @step(0, choices.nodes_with_worker, one_of("", "", "keeps-disks"))
@@ -19,7 +19,10 @@ def reinstall(world, name, keeps_disks=""):
     world.was_restored = True
     node.host.guests.clear()
     if not keeps_disks:
-        world.losses.give_up(file for file in world.invariants.written.files if file.storage == name)
+        files = world.invariants.written.files
+        lost = {(file.folder, file.disk) for file in files if file.storage == name}
+        # This includes the copy that a finished migration is about to remove from its source.
+        world.losses.give_up(file for file in files if (file.folder, file.disk) in lost)
         for pool in node.host.pools.values():
             if not pool.storage:
                 pool.folders.clear()
@@ -29,9 +32,9 @@ def reinstall(world, name, keeps_disks=""):
 
 
 @step(0)
-def restore_guests(world, rebuilt=""):
-    """`rebuilt` names an instance that may get empty disks."""
-    uuids = [instance_named(world, rebuilt).uuid] if rebuilt else []
+def restore_guests(world):
     # The ledger has one connection.
     with patch.object(missing_guests, "PARALLEL_NODES", 1), patch.object(revival_placement, "PARALLEL_NODES", 1):
-        revive_guests(world.ctx, Order(uuids=uuids, rebuild=bool(rebuilt), by=ADMIN.by))
+        revivals = revive_guests(world.ctx, Order(by=ADMIN.by))
+    if any(revival.operation_id for revival in revivals):
+        world.was_restored = True  # also for a removed node, whose disks the other checks still expect

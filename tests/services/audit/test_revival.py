@@ -218,8 +218,10 @@ def test_old_worker_gets_no_revival(site):
     assert operations.unfinished(site.db, uuid) == []
 
 
-def publish_ceph(site, cluster, *names):
-    pool = PoolSample(storage="ceph", total_gb=100, foreign_gb=0, identity=f"{cluster}/1/id")
+def publish_ceph(site, cluster, *names, addresses=()):
+    pool = PoolSample(
+        storage="ceph", total_gb=100, foreign_gb=0, identity=f"{cluster}/1/id", client_addresses=addresses
+    )
     site.publish(*names, storage_pools={"vms": asdict(pool)})
 
 
@@ -238,3 +240,19 @@ def test_new_ceph_cluster_is_accepted_only_when_no_node_has_the_old_one(site):
     assert [result.state for result in revived(site)] == ["restored"]
     assert ledger_state(site, uuid) == ("running", "n1", 1)
     assert [pools_in(node.metrics)["vms"].offline for node in node_registry.listing(site.db, 9)] == [""] * 4
+
+
+def test_guest_of_a_removed_node_waits_until_ceph_blocks_that_node(site):
+    publish_ceph(site, "old", "n1", addresses=["192.0.2.1"])
+    publish_ceph(site, "old", "n2", addresses=["192.0.2.2"])
+    uuid = saved(site, pool="vms")
+    wipe(site)
+    lost_node.give_up(site.context, "n1", ADMIN)
+
+    (result,) = revived(site)
+
+    assert (result.state, result.note) == ("restoring", "waits until node n1 is on Ceph's blocklist")
+    assert site.homes(uuid) == []
+    execute(site.db, "UPDATE node_blocks SET state = 'confirmed' WHERE name = 'n1'")
+    site.work()
+    assert site.homes(uuid) == ["n2"]
