@@ -104,6 +104,7 @@ def test_everything_returns_twice_and_later_defaults_do_not_apply(ctx):
         "user_data": "#cloud-config\n",
         "snapshot_every_seconds": 3600,
         "disk_iops": 500,
+        "snapshot_policy": "off",
     }
     first = web(ctx, settings)
     before = stored(ctx, first).request
