@@ -217,6 +217,8 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     page.activate("New instance")
     page.fill("Name", "copy")
     page.activate("Create")
+    page.sees("fleet instance recreate")
+    page.activate("Close")
     wait_for_texts(page, ".title .badge", "running")
     copy = admin.get("/instances?name=copy").json()["items"][0]
     assert (copy["snapshot"], copy["cpus"], copy["disk_gb"]) == (snapshot["uuid"], 2, 3)

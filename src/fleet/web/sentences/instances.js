@@ -147,7 +147,7 @@ export const INSTANCES = {
     `The guest took memory back${phrase(", and now counts with ", memory)(mib)}`,
 
   "instance recreate requested": ({ name, not_restored: lacking = [] }) =>
-    `The guest is to come back from snapshot ${name}${lacking.length ? `, without ${lacking.join("; ")}` : ""}`,
+    `A recreate was requested${phrase(" from snapshot ")(name)}${phrase(". Not restored: ")(lacking.join("; "))}`,
   "instance fork requested": () => "A fork of the instance was requested",
   "instance forked": ({ node }) => `The instance started${on(node)} as a fork of another one`,
   "fork takes the disks of its source": () => "The fork got the disks that its source has now",
