@@ -20,6 +20,7 @@ import fakeredis
 import pytest
 
 from fleet import bootstrap
+from fleet.agent.attempt import WorkerContext
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison, measured_domains
 from fleet.agent.guests import GuestWatcher
@@ -76,6 +77,7 @@ from fleet.services.leftovers.stores import SnapshotPlace
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.fork import fork, fork_request
+from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.disks.disk_move_requests import assume_current, move_disk
@@ -557,6 +559,18 @@ def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fleet_setup.execute(db, "UPDATE nodes SET worker = NULL WHERE name = 'good'")
 
 
+def recreated(ctx: Context, worker: WorkerContext) -> None:
+    made = created(ctx, {"name": "returns", "disk_gb": 1, "placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    carry_out(worker, take_snapshot(ctx, made.uuid, None, "last").operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    snapshot = catalogue.find(ctx.database, "last", None)
+    back = recreate(ctx, snapshot, is_admin=True).created
+    carry_out(worker, back.operation_id)
+    carry_out(worker, delete_instance(ctx, back.uuid, None).operation_id)
+    catalogue.delete(ctx, snapshot, by="system/admin")
+
+
 def backed_up(db: Database, folder: Path) -> None:
     plain = context(db)
     settings = replace(plain.settings, snapshots_path=str(folder / "snapshots"), snapshots_reservation_gb=0)
@@ -564,6 +578,7 @@ def backed_up(db: Database, folder: Path) -> None:
     store = DiskSnapshotStore(settings)
     hypervisor = SimulatedHypervisor(folder / "backed-up.json")
     worker = worker_of(ctx, lambda _node: hypervisor)
+    recreated(ctx, worker)
     made = created(ctx, {"disk_gb": 1, "snapshot_every_seconds": 86_400, "placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
     for name in ("deleted", "lost"):
