@@ -23,7 +23,7 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import leases
-from fleet.ledger.records.snapshots import snapshot_hosts
+from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_policies
 from fleet.measure.host_health import HostMeter
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.fence_devices import FenceDevice
@@ -31,6 +31,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.services.audit import adopt
 from fleet.services.conditions import catalogue
 from fleet.services.inventory import nodes
+from fleet.services.operations.snapshots.snapshot_policy import PolicySweep
 from fleet.services.runtime import host_report
 from tests.deploy.roots import PLAYBOOKS, playbook
 from tests.servers import HOST, MariaDBServer
@@ -278,6 +279,7 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
         assert reconciler.wait(120) == 0
         probe_everything(server, rig.context)
         record_lost_guest(server, rig)
+        follow_snapshot_policy(server, rig.db)
         assert bring_back_times(server) == []
         assert all(sweep_everything(server, rig.context.configuration()).values())
         assert rig.differences() == []
@@ -303,6 +305,18 @@ def record_lost_guest(server, rig):
     with closing(Database(url(server, "reconciler"))) as db:
         assert galera_epoch.read(db) is None
         adopt.record_instance(replace(rig.context, database=db), nodes.get(db, "n1"), domain, "lost", "test")
+
+
+def follow_snapshot_policy(server, owner):
+    """The lost guest gets its schedule, and loses it with the policy."""
+    as_root(server, "UPDATE instances SET disk_gb = disk_gb + 1 WHERE namespace = 'lost'")
+    snapshot_policies.change(owner, "lost", {"every_seconds": 86_400, "window": "01:00-05:00"}, by="test")
+    with closing(Database(url(server, "reconciler"))) as db:
+        PolicySweep(db).advance()
+        assert as_root(server, "SELECT policy FROM snapshot_schedules") == ["lost"]
+        as_root(server, "DELETE FROM snapshot_policies")
+        PolicySweep(db).advance()
+    as_root(server, "UPDATE instances SET disk_gb = disk_gb - 1 WHERE namespace = 'lost'")
 
 
 def bring_back_times(server):
