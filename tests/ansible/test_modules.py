@@ -114,12 +114,13 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         "placement_rules": [rule],
         "restart": False,  # as YAML reads `no`
         "shutdown_seconds": 120,
+        "snapshot_policy": False,  # and `off`
         "disk_iops": 500,
         "protected": True,
     }
     read_only = {"api_key_file": str(controller.home / "reader.key")}
     (controller.home / "reader.key").write_text(admin.keys.create("system", "reader", read_only=True).key)
-    changes = {"tags": {"role": "shop"}, "cpus": 2, "disk_gb": 3, "state": "stopped"}
+    changes = {"tags": {"role": "shop"}, "cpus": 2, "disk_gb": 3, "snapshot_policy": "on", "state": "stopped"}
     played = controller.play(
         {
             "changed: check a create": web(check=True, **whole, **read_only),
@@ -148,6 +149,8 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     assert_outcomes(played)
     created = played["changed: create"]["instance"]
     assert (created["state"], created["protected"]) == ("running", True)
+    assert created["snapshot_policy"] == "off"
+    assert played["changed: change"]["instance"]["snapshot_policy"] == "on"
     assert created["tags"] == {"role": "web", "version": "7", "public": "true", "release": "1.5"}
     checked = played["changed: check changes"]["instance"]
     assert {name: checked[name] for name in changes} == {name: created[name] for name in changes}

@@ -332,6 +332,16 @@ def test_shutdown_timeout_changes_in_place(before, after, sent) -> None:
     assert update_body(prior, plan.state) == {"shutdown_seconds": sent}
 
 
+@pytest.mark.parametrize(("before", "after", "sent"), [(None, "off", "off"), ("off", None, "on")])
+def test_use_of_the_snapshot_policy_changes_in_place(before, after, sent) -> None:
+    prior = stored(snapshot_policy=before)
+
+    plan = INSTANCE.plan_update(prior, config(snapshot_policy=after))
+
+    assert request_body(prior).get("snapshot_policy") == before  # compat(0.4.0): its API refuses the field
+    assert update_body(prior, plan.state) == {"snapshot_policy": sent}
+
+
 @pytest.mark.parametrize(("wanted", "sent"), [(None, {}), (0, {"disk_iops": 0}), (50, {"disk_iops": 50})])
 def test_limit_from_a_ceiling_stays_unless_it_is_configured(wanted, sent) -> None:
     prior = stored() | {"disk_iops": 100}

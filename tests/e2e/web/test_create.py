@@ -64,7 +64,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     page.activate("Menu")
     assert [group.split() for group in page.texts("#sections [role=group]")] == [
         ["Overview"],
-        ["GUESTS", "Instances", "Snapshots", "Images", "Networks"],
+        ["GUESTS", "Instances", "Snapshots", "Coverage", "Images", "Networks"],
         ["PLACEMENT", "Decisions", "Rules"],
         ["ACTIVITY", "Operations"],
         ["ADMINISTRATION", "Namespace", "Quota"],
