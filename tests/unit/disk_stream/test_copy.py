@@ -2,6 +2,7 @@
 
 import io
 import random
+import tracemalloc
 from dataclasses import dataclass
 
 import pytest
@@ -13,6 +14,7 @@ from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BLOCK_BYTES, SumsReader, SumsWriter
 from fleet.model.disks import ROOT, Disk
 from fleet.model.progress import never, no_progress
+from fleet.model.units import GIB, MIB
 from fleet.storage.incoming_disk import IncomingDisk
 from tests.support.storage.stored_disks import stored_file
 
@@ -103,3 +105,27 @@ def test_holes_are_not_read():
     ]
     copy_of(disk, None)
     assert disk.read_bytes == BLOCK_BYTES
+
+
+def test_memory_does_not_grow_with_the_disk():
+    class LargeDisk:
+        """It has one block of data in each 512 MiB."""
+
+        size_bytes = 64 * GIB
+
+        def extents(self, offset: int) -> list[Extent]:
+            return [Extent(BLOCK_BYTES, is_zero=False), Extent(GIB // 2 - BLOCK_BYTES, is_zero=True)]
+
+        def read_into(self, offset: int, buffer: memoryview) -> None:
+            buffer[0] = 1
+
+    tracemalloc.start()
+    try:
+        file = Qcow2Writer(LargeDisk.size_bytes, len)
+        for _step in copy_blocks(LargeDisk(), file, SumsWriter(len)):
+            pass
+        file.finish()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 8 * MIB  # its sums alone have 16 MiB, and its tables 8
