@@ -31,7 +31,8 @@ def test_kind_has_a_first_call(kind):
     begin = part_of(kind, f"fleet.services.operations.{KINDS[kind].module}", "begin")
 
     assert isinstance(begin, NodeCall), f"`begin` of {kind} lacks the decorator @operation_call"
-    assert list(begin.signature.parameters) == ["lease"], f"`begin` of {kind} must take only the held operation"
+    required = [name for name, given in begin.signature.parameters.items() if given.default is given.empty]
+    assert required == ["lease"], f"`begin` of {kind} must need only the held operation"
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -184,7 +184,8 @@ def _resident_bytes(root: psutil.Process) -> int:
     for process in root.children(recursive=True):
         with suppress(psutil.NoSuchProcess):
             parent = process.parent()
-            if parent and process.name() != parent.name():  # until it starts its program, it shows its parent's memory
+            # Until it starts its program, a child shows its parent's memory.
+            if parent and process.cmdline() != parent.cmdline():
                 total_bytes += process.memory_info().rss
     return total_bytes
 

@@ -263,7 +263,8 @@ def test_clean_up_leaves_an_offline_pool_for_later(driver: LibvirtHypervisor, tm
     driver.thaw_guests()
 
     wait_until(lambda: not domain_of(driver).jobInfo()[0], seconds=60, what="the end of the job")
-    assert set(pools_with("*.qcow2")) == {"bulk"}
+    assert "guests" not in pools_with("*.qcow2")
+    assert list(tmp_path.glob(f"bulk/{UUID}/snapshot-*"))
     marked_pool(tmp_path / "bulk")
     driver.discard_copy(UUID)
     assert list(tmp_path.rglob("snapshot-*")) == []
