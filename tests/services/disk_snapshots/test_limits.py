@@ -26,7 +26,7 @@ from tests.support.rigs.sites import Outage
 pytestmark = pytest.mark.system
 
 site = sites.site_on_emptied_ledger
-SNAPSHOT_BYTES = 2**18  # of a simulated disk
+SNAPSHOT_BYTES = 2**18 + 30  # of a simulated disk, and its sums
 
 
 @dataclass

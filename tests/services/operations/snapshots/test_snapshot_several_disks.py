@@ -57,7 +57,8 @@ def test_every_held_disk_is_stored_counted_and_rebuilt(site: Outage, uuid: str) 
     (first,) = listed(site)
     files = {path.name: path.stat().st_size for path in (store_of(site).folder / first.uuid).glob("*.qcow2")}
     assert files.keys() == {"disk-root.qcow2", "disk-data.qcow2", "disk-logs.qcow2"}
-    assert snapshot_usage.bytes_by_namespace(site.db) == {"system": sum(files.values())}
+    sums_bytes = sum(path.stat().st_size for path in (store_of(site).folder / first.uuid).glob("*.sums"))
+    assert snapshot_usage.bytes_by_namespace(site.db) == {"system": sum(files.values()) + sums_bytes}
     assert (first.left_out, store_of(site).manifest(first.uuid).format) == ((CACHE,), 2)
 
     set_limit(site, "0.001")  # enough for one more disk
