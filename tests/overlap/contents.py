@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
+from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, IS_SPOILED
 from fleet.model.disks import ROOT
 from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
@@ -16,6 +17,7 @@ from tests.overlap.violation import Violation
 
 ENDED = """SELECT o.*, i.name, i.state AS instance_state FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
     WHERE o.kind IN ('create', 'fork', 'restore', 'evacuate') AND o.finished_at > ? ORDER BY o.finished_at"""
+SPOILED = f"SELECT 1 FROM disk_snapshots s WHERE uuid = ? AND {IS_SPOILED}"
 RESTORES_IN_DOUBT = "SELECT 1 FROM operations WHERE kind = 'restore' AND step = 'replace' AND state <> 'done'"
 
 
@@ -107,13 +109,13 @@ class Contents:
         lost = self._world.invariants.needed.get(move.instance_uuid)
         if lost is None or (UNKNOWN_DESCENT in move.details["data_lost"] and db.rows(RESTORES_IN_DOUBT)):
             return
-        ready = [
-            self.snapshots[row["uuid"]] for row in db.rows("SELECT uuid FROM disk_snapshots WHERE state = 'ready'")
-        ]
+        ready = [self.snapshots[row["uuid"]] for row in db.rows(f"SELECT uuid FROM disk_snapshots s WHERE {IS_GOOD}")]
         ancestors = [snapshot for snapshot in ready if descends(lost, snapshot.history)]
         newest = max(ancestors, key=lambda snapshot: len(snapshot.history), default=None)
         taken = self.snapshots.get(move.details.get("snapshot"))
         found = f"{move.name} gets {taken and taken.name} instead of {newest and newest.name}"
+        if taken is not None and taken not in ready:
+            raise Violation("an evacuation chooses a spoiled snapshot", found)
         if taken is not None and taken not in ancestors:
             raise Violation("an evacuation brings back rejected data", found)
         if taken != newest and not self._has_rejected_data_disk(newest, move.instance_uuid):
@@ -167,10 +169,12 @@ class Contents:
         return True
 
     def _check_as_announced(self, operation: Row, params: dict[str, str]) -> None:
-        """An evacuation does what its dry run said, unless a user has deleted that snapshot or the disk can be kept."""
+        """An evacuation follows its dry run, unless that snapshot is gone or spoiled, or the disk can be kept."""
         ((task_id,),) = self._world.db.rows("SELECT task_id FROM task_moves WHERE operation_id = ?", operation["uuid"])
         move = self._announced.get((task_id, operation["instance_uuid"]))
         if move is None or move.details.get("snapshot") in self._world.invariants.deleted_snapshots:
+            return
+        if self._world.db.rows(SPOILED, move.details.get("snapshot")):
             return
         if params["method"] == "restart":
             has_arrived_since = move.details["action"] == "none"

@@ -1,10 +1,13 @@
 """What must be true after every step."""
 
+from pathlib import Path
+
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import hardware, promises
+from tests.overlap.chains import check_chains
 from tests.overlap.contents import Contents
 from tests.overlap.data_disks import DataDisks
 from tests.overlap.disks import History, continues
@@ -39,6 +42,7 @@ class Invariants:
     def __init__(self, world) -> None:
         self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
         self.deleted_snapshots: set[str] = set()  # by users
+        self.damaged_files: set[Path] = set()  # in the store
         self.has_unguarded_disks = False  # one was grown by hand, and its charge follows whatever the limit
         self.sizes = Sizes(world)
         self.data_disks = DataDisks(world)
@@ -159,6 +163,7 @@ class Invariants:
         for uuid, snapshot in ready.items():
             if uuid not in self.contents.snapshots:
                 self.contents.follow_snapshot(snapshot)
+        check_chains(self._world, ready.keys())
         for row in db.rows(READING_DELETED):
             raise Violation("a snapshot was deleted while it is read", f"by {row['name']}")
 

@@ -30,6 +30,39 @@ def test_a_restored_guest_moves_and_forks_without_its_snapshot():
     assert settled == {"a": "stopped on n2", "b": "running on n2"}
 
 
+def test_a_parent_is_deleted_while_its_child_is_made_and_the_child_outlives_the_node():
+    settled = play(f"""{TAKEN.rstrip()}
+        increments
+        snapshot a
+        run n1 a.snapshot snapshot.streamed
+        delete_snapshot a.1
+        run n1 a.snapshot
+        verify_snapshot a.2
+        power_off n1
+        evacuate n1 restore
+        lead
+        lead
+        run n2 a.evacuate
+    """)
+    assert settled == {"a": "stopped on n2"}
+
+
+def test_an_evacuation_takes_the_parent_of_a_spoiled_snapshot():
+    settled = play(f"""{TAKEN.rstrip()}
+        increments
+        snapshot a
+        run n1 a.snapshot
+        damage a.2 cut
+        verify_snapshot a.2
+        power_off n1
+        evacuate n1 restore
+        lead
+        lead
+        run n2 a.evacuate
+    """)
+    assert settled == {"a": "stopped on n2"}
+
+
 def test_a_cancel_comes_too_late_for_a_restore_whose_worker_died_after_the_swap():
     settled = play(f"""{TAKEN.rstrip()}
         restore a a

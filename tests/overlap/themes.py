@@ -119,6 +119,11 @@ REINSTALLED_HOSTS = replace(
     weights={"create_with_disks": 2, "reinstall": 3, "restore_guests": 10, "lose_pool": 0.5},
     promptness=(0.3, 0.7),
 )
+CHAINS = replace(
+    REUSED_NAMES,
+    subject={"snapshot": 4, "scheduled": 2, "power": 1.5, "power_off": 0.3, "damage": 0.3, "create_from": 0.2},
+    weights={"create_with_disks": 1, "increments": 6, "delete_snapshot": 4, "verify_snapshot": 3, "remove_disk": 1},
+)
 _BY_LAST_DIGIT = (
     HARDWARE,
     DATA_DISKS,
@@ -140,6 +145,8 @@ def theme_of(seed: int) -> Theme:
         return RECREATES
     if seed % 80 == 64:
         return REINSTALLED_HOSTS
+    if seed % 80 == 57:
+        return CHAINS
     if seed % 80 == 3:
         return NETWORKS
     if seed % 40 == 33:

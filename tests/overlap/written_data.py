@@ -98,4 +98,5 @@ class WrittenData:
                 File(STORE, "", uuid, path.name.partition(".")[0].partition("-")[2] or ROOT, *astuple(read_file(path)))
                 for path in sorted((self._store / uuid).glob("*.qcow2"))
             ]
-        return {file for uuid in uuids for file in self.snapshots[uuid]}
+        listed = [uuid for uuid in uuids if not (self._store / uuid / "deleted").exists()]
+        return {file for uuid in listed for file in self.snapshots[uuid]}

@@ -91,21 +91,26 @@ def replaced_bytes(stored: Stored, new: DiskSnapshot, rotated: Collection[str]) 
 
 def _kept_for(stored: Stored, snapshots: Iterable[DiskSnapshot]) -> set[StoredFile]:
     files = set()
+    walked = set()  # a schedule may keep a thousand snapshots, and most share their ancestors
     for snapshot in snapshots:
         files |= {StoredFile(snapshot.uuid, part) for part in snapshot.contents}
         for name in snapshot.links:
-            for ancestor in chain_in(stored, snapshot, name)[1:]:
+            ancestor = parent_of(stored, snapshot, name)
+            while ancestor is not None and (ancestor.uuid, name) not in walked:
+                walked.add((ancestor.uuid, name))
                 files |= _files_of_disk(ancestor, name)
+                ancestor = parent_of(stored, ancestor, name)
     return files
 
 
 def _chains_beside(stored: Stored, new: DiskSnapshot, disk_name: str) -> list[set[StoredFile]]:
     """Return the files of each chain of this disk that has an increment, and that `new` does not continue."""
     by_base = defaultdict[str, set[StoredFile]](set)
-    for snapshot in stored.values():
-        if snapshot.has_file_of(disk_name) and snapshot.is_increment(disk_name):
-            base = chain_in(stored, snapshot, disk_name)[-1]
-            by_base[base.uuid] |= _files_of_disk(snapshot, disk_name) | _files_of_disk(base, disk_name)
+    increments = [old for old in stored.values() if old.is_increment(disk_name) and old.has_file_of(disk_name)]
+    parent_uuids = {increment.links[disk_name].parent for increment in increments}
+    for tip in (increment for increment in increments if increment.uuid not in parent_uuids):
+        chain = chain_in(stored, tip, disk_name)
+        by_base[chain[-1].uuid].update(*(_files_of_disk(member, disk_name) for member in chain))
     by_base.pop(chain_in(stored, new, disk_name)[-1].uuid, None)
     return list(by_base.values())
 

@@ -1,11 +1,14 @@
 """Taking, restoring and losing snapshots."""
 
+from dataclasses import replace
+
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation import recreate as recreating
 from fleet.services.operations.creation.create import create_instance
@@ -83,6 +86,18 @@ def limit_snapshots(world, size_gb):
     world.ctx.configuration.forget()
 
 
+@step(0)
+def increments(world):
+    cluster_config.store(world.db, "INCREMENTAL_SNAPSHOTS", "true")
+    world.ctx.configuration.forget()
+
+
+@step(0, choices.snapshots, is_optional=False)
+def verify_snapshot(world, source):
+    verification.request(world.ctx, snapshot_named(world, source), is_admin=True)
+    Verifier(replace(world.ctx, sleep=lambda _seconds: None)).work_off()
+
+
 @step(0, choices.copying_jobs)
 def fail_copy(world, name, job):
     disturb(world, name, job, "refusal")
@@ -96,6 +111,7 @@ def damage(world, source, how):
         DiskSnapshotStore(world.ctx.settings).folder / found.uuid / found.file_name(found.part_of(found.disks[-1].name))
     )
     require(path.exists())
+    world.invariants.damaged_files.add(path)
     content = path.read_bytes()
     if how == "altered":
         path.write_bytes(content[:BLOCK_BYTES] + b"garbage!" + content[BLOCK_BYTES + 8 :])

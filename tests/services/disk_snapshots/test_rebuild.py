@@ -9,6 +9,7 @@ from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.rebuild import adopt, rebuild
 from fleet.services.disk_snapshots.verifier import Verifier
+from fleet.services.leftovers.stores import SnapshotPlace
 from fleet.services.operations.disks.disk_requests import RemoveDisk
 from tests.support.ledger.fleet_setup import execute, rows
 from tests.support.rigs import sites
@@ -64,6 +65,16 @@ def test_ledger_that_does_not_know_a_child_keeps_its_parent(site: Outage, guest:
     assert rebuilt(site) == {"child": "restored"}
     guest.restore(child)
     require_exact_store(site)
+
+
+def test_leftover_that_is_a_parent_is_in_use(site: Outage, guest: Guest) -> None:
+    parent = guest.take()
+    child = guest.take()
+    load(site, {})
+
+    leftovers = SnapshotPlace(site.db, store_of(site)).leftovers()
+
+    assert {leftover.name: bool(leftover.in_use) for leftover in leftovers} == {parent.uuid: True, child.uuid: False}
 
 
 def test_snapshot_that_was_deleted_since_the_backup_is_hidden_again(site: Outage, guest: Guest) -> None:

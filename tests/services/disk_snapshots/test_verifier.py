@@ -129,7 +129,10 @@ def test_each_file_is_read_once_a_week(site: Outage, guest: Guest, read: list[Pa
         weekly_round(site)
         assert sorted(read) == expected
 
-    assert conditions(site) == []
+    execute(site.db, "UPDATE disk_snapshots SET verified_at = NULL")  # as after a rebuild
+    read.clear()
+    weekly_round(site)
+    assert (read, conditions(site)) == ([], [])
     let_days_pass(site, 10)
     assert [condition.kind for condition in conditions(site)] == ["snapshots_unverified"]
 

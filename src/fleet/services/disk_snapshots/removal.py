@@ -28,14 +28,14 @@ def reclaim(db: Database, store: DiskSnapshotStore, instance_uuid: str | None = 
     hidden_snapshots.release_ended_holds(db, instance_uuid)
     if hidden_snapshots.with_unheld_files(db, instance_uuid):
         # This comes before the holds are read, so a child that a rebuild adds meanwhile is seen in one of both.
-        for_unknown = _needed_by_unknown(db, store)
+        for_unknown = needed_by_unknown(db, store)
         for _ in range(LINKS_MAX + 1):  # each round can free the parents of the round before
             if not _reclaim_round(db, store, instance_uuid, for_unknown):
                 break
     hidden_snapshots.unpin_unheld(db, instance_uuid)
 
 
-def _needed_by_unknown(db: Database, store: DiskSnapshotStore) -> dict[str, set[str]]:
+def needed_by_unknown(db: Database, store: DiskSnapshotStore) -> dict[str, set[str]]:
     """Return the disks, by the uuid of their snapshot, on which folders build that a restored ledger does not know."""
     uuids = store.uuids()
     known = {uuid for uuid, state in disk_snapshots.states(db).items() if state is not DiskSnapshotState.CREATING}

@@ -159,6 +159,8 @@ class Verifier:
         if snapshot.uuid in stored:
             files = [StoredFile(snapshot.uuid, part) for part in stored[snapshot.uuid].contents]
             yield from self._check_files(stored, files, due_us)
+            # The checks may be older than the row, if a rebuild has added that again.
+            self._db.unit(lambda conn: snapshot_checks.update_verified(conn, stored[snapshot.uuid]))
 
     def _check_files(self, stored: Stored, files: Sequence[StoredFile], since_us: int) -> Work:
         """Check those that have not been read since that moment."""

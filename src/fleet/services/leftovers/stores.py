@@ -4,19 +4,22 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.errors import Conflict
 from fleet.model.leftovers import Leftover, LeftoverId, LeftoverOrigin
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots.removal import needed_by_unknown
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.services.images import registry
 from fleet.services.images.image_store import ImageStore
 from fleet.services.leftovers.questions import Inquiry
 from fleet.storage.footprints import footprint_of
+
+_IS_PARENT: Final = "a later snapshot builds on it; run `fleet ctl rebuild-ledger`, or remove that one first"
 
 
 @contextmanager
@@ -71,9 +74,14 @@ class SnapshotPlace:
     def leftovers(self) -> list[Leftover]:
         stored = self.store.uuids()  # read first: a new snapshot has its row before its folder
         unknown = stored - disk_snapshots.states(self.db).keys()
-        return list(
-            map(self._described, _measured(self.key, LeftoverOrigin.UNKNOWN_SNAPSHOT, self.store.folder, unknown))
-        )
+        if not unknown:
+            return []
+        parents = needed_by_unknown(self.db, self.store)
+        found = []
+        for leftover in _measured(self.key, LeftoverOrigin.UNKNOWN_SNAPSHOT, self.store.folder, unknown):
+            is_parent = leftover.name in parents or snapshot_holds.is_held(self.db, leftover.name)
+            found.append(replace(self._described(leftover), in_use=_IS_PARENT if is_parent else None))
+        return found
 
     def purge(self, leftover: Leftover) -> bool:
         if disk_snapshots.states(self.db, [leftover.name]):
