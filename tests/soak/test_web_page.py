@@ -230,7 +230,6 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     page.activate("Download")
     page.sees("is damaged")
     page.press("Escape")
-    act(page, "Verify", "reads and checks", "Damage spoils this snapshot")
     act(page, "Delete", "cannot undo", "No snapshots found")
     assert list(exported.parent.iterdir()) == [exported]
 

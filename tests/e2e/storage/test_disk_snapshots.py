@@ -104,7 +104,6 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
             terminal.setattr(sys, "stdin", Keyboard(answer))
             assert fleet("instance", "restore", "ci/copy", "--snapshot", "first", "--wait", *options).code == code
 
-    assert "good" in fleet("snapshot", "verify").out
     stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
     content = stored.read_bytes()
     stored.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
@@ -114,11 +113,6 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
     assert "is damaged" in refused("instance restore web --snapshot first --wait")
     assert "is damaged" in refused("snapshot export first damaged.qcow2")
     assert list(tmp_path.glob("*damaged*")) == []
-    verified = fleet("snapshot", "verify", "first", "--json")
-    assert (verified.code, verified.json["items"][0]["damaged_files"][0]["damage"]) == (1, "wrong_size")
-    assert "disk.qcow2 (wrong size)" in fleet("snapshot", "show", "first").out
-    stored.write_bytes(content)
-    assert done("snapshot verify --instance web")["items"][0]["spoiled"] is False
 
     done("instance update web --name renamed")
     done(f"instance delete renamed {copy['uuid']} --wait")

@@ -405,7 +405,7 @@ table(
     column("sums_bytes", BigInteger, "0", since=34),
     column("kept_disks", JSON, null=True, since=34),  # this and the next: what a hidden snapshot still has
     column("kept_bytes", BigInteger, "0", since=34),
-    column("pinned", Boolean, "0", index=True, since=34),  # r0034 gives it a CHECK; see `snapshots/snapshot_holds.py`
+    column("pinned", Boolean, "0", index=True, since=34),  # see `snapshots/snapshot_holds.py`
     column("verified_at", Moment, null=True, since=34),
     column("verify_requested_at", Moment, null=True, index=True, since=34),
     index("namespace", "name"),
@@ -414,6 +414,7 @@ table(
     index("created_at", since=16),
     index("namespace", "created_at", since=16),
     index("instance_name", since=18),
+    sa.CheckConstraint("pinned = 0 OR state <> 'deleted'", name="pinned"),
     since=15,
 )
 

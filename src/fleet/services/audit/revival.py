@@ -211,6 +211,7 @@ def _snapshot_for(ctx: Context, instance: InstanceView, order: Order) -> DiskSna
         ancestor = history.newest_ancestor(ctx.database, instance)
         return ancestor.snapshot if ancestor else None
     chosen = catalogue.source_for(ctx.database, order.snapshot, instance.namespace)
+    catalogue.require_good(chosen)
     require_fit(ctx, chosen, instance, disks=[disk.name for disk in instance.disks])
     return chosen
 

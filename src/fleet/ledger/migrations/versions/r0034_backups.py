@@ -1,7 +1,7 @@
 """Chains of snapshots and their verification. Earlier releases ignore the tables and columns."""
 
 from alembic import op
-from sqlalchemy import JSON, BigInteger, Column, Integer, String
+from sqlalchemy import DDL, JSON, BigInteger, Column, Integer, String
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
@@ -38,11 +38,11 @@ def _add_chains() -> None:
     op.add_column("disk_snapshots", Column("sums_bytes", BigInteger, nullable=False, server_default="0"))
     op.add_column("disk_snapshots", Column("kept_disks", JSON))
     op.add_column("disk_snapshots", Column("kept_bytes", BigInteger, nullable=False, server_default="0"))
-    # Alembic would add the CHECK in a second statement, which SQLite lacks.
-    op.execute(
-        "ALTER TABLE disk_snapshots ADD COLUMN pinned BOOLEAN NOT NULL DEFAULT '0' "
-        "CHECK (pinned = 0 OR state <> 'deleted')"
-    )
+    # SQLite can add a CHECK only as a part of a new column, and MariaDB can name one only outside a column.
+    column = "pinned BOOLEAN NOT NULL DEFAULT '0'"
+    check = "CONSTRAINT ck_disk_snapshots_pinned CHECK (pinned = 0 OR state <> 'deleted')"
+    joiner = " " if op.get_context().dialect.name == "sqlite" else ", ADD "
+    op.execute(DDL(f"ALTER TABLE disk_snapshots ADD COLUMN {column}{joiner}{check}"))
     op.create_index("ix_disk_snapshots_pinned", "disk_snapshots", ["pinned"])
     op.add_column("disk_snapshots", Column("verified_at", BigInteger))
     op.add_column("disk_snapshots", Column("verify_requested_at", BigInteger))
@@ -75,6 +75,8 @@ def _drop_chains() -> None:
     op.drop_column("snapshot_hosts", "knows_chains_at")
     op.drop_index("ix_disk_snapshots_verify_requested_at", "disk_snapshots")
     op.drop_index("ix_disk_snapshots_pinned", "disk_snapshots")
+    if op.get_context().dialect.name != "sqlite":
+        op.drop_constraint(op.f("ck_disk_snapshots_pinned"), "disk_snapshots", type_="check")
     for name in ("verify_requested_at", "verified_at", "pinned", "kept_bytes", "kept_disks", "sums_bytes", "links"):
         op.drop_column("disk_snapshots", name)
 
