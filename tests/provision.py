@@ -234,6 +234,21 @@ OPENTOFU = Need(
     serves="tests of the Terraform provider",
     conda_package="opentofu=1.11",
 )
+RESTIC = Need(
+    name="restic",
+    commands=("restic",),
+    packages=("restic",),
+    override="FLEET_TEST_RESTIC",
+    serves="tests of the off-site copy",
+)
+GARAGE = Need(
+    name="Garage",
+    commands=("garage",),
+    packages=(),
+    override="FLEET_TEST_GARAGE",
+    serves="the soak test of a lost site, as its S3 server",
+    conda_package="garage=2.2",
+)
 SHELLCHECK = Need(
     name="ShellCheck",
     commands=("shellcheck",),
@@ -261,6 +276,8 @@ SYSTEM_NEEDS = (
     CHROMIUM,
     XTERM,
     OPENTOFU,
+    RESTIC,
+    GARAGE,
 )
 LAB_NEEDS = (MMDEBSTRAP, SYSTEMD_NSPAWN, IP, SSH, DNSMASQ)
 

@@ -28,6 +28,12 @@
         tasks_from: check
       when: sf_has_libvirt
 
+    - name: Check the values for the off-site copy
+      ansible.builtin.import_role:
+        name: sf_offsite
+        tasks_from: check
+      when: "'control' in group_names and sf_offsite_repository != '' and sf_needs_wheel | default(true)"
+
     - name: Check the host
       ansible.builtin.import_role:
         name: sf

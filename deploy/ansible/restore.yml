@@ -18,16 +18,10 @@
         tasks_from: restore_check
       run_once: true
 
-    # Disabled too, so that a reboot starts nothing on a half-loaded ledger. The roll-out below enables them.
-    - name: Stop the daemons and the backups
-      ansible.builtin.shell: |
-        set -eu
-        for unit in sf-backup.timer sf-{backup,reconciler,api,worker,resources}.service; do
-          [ ! -e /etc/systemd/system/$unit ] || systemctl disable --now --no-reload $unit
-        done
-      args:
-        executable: /bin/bash
-      changed_when: true
+    - name: Stop the daemons
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: stop
 
 - name: Set up certificates, MariaDB, Redis and libvirt
   ansible.builtin.import_playbook: _servers.yml

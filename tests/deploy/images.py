@@ -64,7 +64,7 @@ PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
 
 
 def run(*command: str | Path, check: bool = True, stdin: str = "", env: dict[str, str] | None = None) -> str:
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=1800, env=env, check=False)
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=5400, env=env, check=False)
     assert not check or done.returncode == 0, f"{command}\n{done.stdout[-6000:]}\n{done.stderr[-3000:]}"
     return done.stdout.strip()
 

@@ -64,6 +64,8 @@ class ConditionKind(StrEnum):
     SNAPSHOTS_UNVERIFIED = "snapshots_unverified"
     SNAPSHOT_OVERDUE = "snapshot_overdue"
     BACKUP_OVERDUE = "backup_overdue"
+    OFFSITE_FAILED = "offsite_failed"
+    OFFSITE_OVERDUE = "offsite_overdue"
     CREDENTIAL_EXPIRING = "credential_expiring"
     FENCE_DEVICE_FAILING = "fence_device_failing"
     SECURITY_UPDATES = "security_updates"
@@ -178,6 +180,10 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "FleetSnapshotsOverdue",
     ),
     ConditionKind.BACKUP_OVERDUE: Traits("cluster", "The ledger has had no backup for two days.", "FleetBackupOverdue"),
+    ConditionKind.OFFSITE_FAILED: Traits(
+        "cluster", "The last off-site run, or its check of the repository, has failed."
+    ),
+    ConditionKind.OFFSITE_OVERDUE: Traits("cluster", "The newest complete off-site set is over two days old."),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(
         "host",
         "A certificate, an authority or a node token has under 30 days left.",

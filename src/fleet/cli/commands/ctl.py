@@ -17,6 +17,7 @@ from uuid import uuid4
 from typer import Argument, Context, Exit, Option
 
 from fleet.cli.commands.config import Config, settings_of
+from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.event_text import EventOptions
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from fleet.services.base.context import ControlContext
 
 app = CommandGroup()
+app.add_typer(offsite_commands, name="offsite", help="Copy snapshots, images and ledger off site, and get them back.")
 AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
 OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")
 WAKE_SECONDS_MAX: Final = 5

@@ -16,6 +16,13 @@ _TIME_IN_NAME: Final = "%Y%m%dT%H%M%SZ"
 
 
 def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: datetime, keep: int) -> Path:
+    """Write an archive, and record that the ledger has a backup."""
+    path = write(db, folder, admin_key_file=admin_key_file, host=host, now=now, keep=keep)
+    history.record_success(db, host, str(path))
+    return path
+
+
+def write(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: datetime, keep: int) -> Path:
     """Write an archive, and only then remove old ones. `now` is in UTC."""
     # A change of the schema would break the dump's snapshot. The lock also keeps two backups apart.
     with migrate.migration_lock(db) as require_lock:
@@ -39,7 +46,6 @@ def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: da
                 earlier[moment].unlink()
         except OSError as error:
             raise FleetError(f"the backup to {folder} failed: {error}") from None
-    history.record_success(db, host, str(path))
     return path
 
 

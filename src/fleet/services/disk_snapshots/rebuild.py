@@ -68,9 +68,11 @@ def adopt(db: Database, store: DiskSnapshotStore, uuid: str, by: str) -> Row:
     manifests = {uuid: store.manifest(uuid)}
     snapshot = manifests[uuid].snapshot
     known = disk_snapshots.stored_of(db, snapshot.instance_uuid)
-    if uuid in known and known[uuid].state is DiskSnapshotState.READY:
-        raise Conflict(f"snapshot {known[uuid].name} is in the ledger already")
-    known.pop(uuid, None)
+    is_listed = uuid in known and known[uuid].state is DiskSnapshotState.READY
+    if is_listed:  # its ancestors may be unknown all the same
+        del manifests[uuid]
+    else:
+        known.pop(uuid, None)
     for name, newest in snapshot.links.items():
         link = newest
         for _ in range(newest.depth):
@@ -82,6 +84,9 @@ def adopt(db: Database, store: DiskSnapshotStore, uuid: str, by: str) -> Row:
         raise Conflict(f"files that snapshot {snapshot.name} needs are being removed; try again in a minute")
     rows = {row["uuid"]: row for row in _adopt(db, store, known, manifests, by, dry_run=False)}
     _check_chains(db, store, disk_snapshots.stored_of(db, snapshot.instance_uuid))
+    if is_listed:
+        note = "it counts as good once its files are verified" if known[uuid].spoiled else ""
+        return _row(known[uuid], "was listed", note)
     if rows[uuid]["result"] != "restored":
         raise Conflict(f"snapshot {snapshot.name} cannot be listed: {rows[uuid]['note']}")
     return rows[uuid]
@@ -192,7 +197,7 @@ def _check_chains(db: Database, store: DiskSnapshotStore, stored: Stored) -> Non
             if damage is not None:
                 db.unit(partial(snapshot_checks.record, check=Check(snapshot.uuid, part, checked_at_us, damage)))
         if snapshot.spoiled:
-            snapshot_checks.request(db, snapshot)
+            snapshot_checks.request(db, snapshot, anew=True)
 
 
 def _event(message: str, snapshot: DiskSnapshot, by: str, level: str = "info") -> Event:

@@ -42,3 +42,9 @@
         state: started
         no_block: true
       when: sf_backup_units.results | last is changed and not ansible_check_mode
+
+    - name: Set up the off-site copy
+      ansible.builtin.include_role:
+        name: sf_offsite
+      when: >-
+        sf_offsite_repository | default('') != '' or '/etc/sf/secrets/offsite' in sf_found.stdout_lines | default([])

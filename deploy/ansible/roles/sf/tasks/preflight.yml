@@ -15,7 +15,7 @@
 - name: Look at the installation
   ansible.builtin.shell: |
     ls -d /etc/sf/config /etc/sf/tls/ca.pem /etc/pki/libvirt/ca.pem /etc/pki/qemu/ca.pem /opt/sf/sf-deploy
-    ls /etc/sf/fence.json /etc/sf/notify /etc/mysql/galera/ca.pem
+    ls /etc/sf/fence.json /etc/sf/notify /etc/sf/secrets/offsite /etc/mysql/galera/ca.pem
     ls /opt/sf/venv/lib/*/site-packages/fleet/ledger/migrations/versions
     sed 's/^/ceph-id=/' /etc/sf/ceph.id
     test -e /etc/sf/hardware.json -o -e /var/lib/sf-hardware/record.json && echo hardware

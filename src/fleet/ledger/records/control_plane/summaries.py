@@ -25,6 +25,7 @@ class Subject(StrEnum):
     EXCEEDED_LIMITS = "exceeded_limits"
     NAMESPACE_USE = "namespace_use"
     BACKUP = "backup"  # the last one that succeeded; `fleet ctl backup` stores it
+    OFFSITE = "offsite"  # see `backup/offsite.py`
     CERTIFICATES = "certificates"  # `fleet ctl record-certificates` stores their expiries
     OVERDUE_CERTIFICATES = "overdue_certificates"  # that servers still show
     EXPIRING = "expiring"

@@ -1,0 +1,2 @@
+---
+dependencies: [sf_defaults]

@@ -1,0 +1,44 @@
+"""What the ledger knows about its off-site copy."""
+
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Any
+
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.control_plane import leases, summaries
+from fleet.ledger.records.control_plane.leases import LeaderLease
+from fleet.ledger.records.control_plane.summaries import Subject
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OffsiteState:
+    expected_since_us: int
+    copied_at_us: int | None = None  # when the newest complete set was begun
+    checks: int = 0  # that have passed; the next one reads the following part of the repository
+    failure: str | None = None  # of the last run
+    host: str = ""  # of the last run
+
+
+def state(db: Database) -> OffsiteState | None:
+    """None: no off-site copy is expected."""
+    summary = summaries.get(db, Subject.OFFSITE)
+    if summary is None or not summary.body:
+        return None
+    known = {field.name for field in fields(OffsiteState)}
+    return OffsiteState(**{name: value for name, value in summary.body.items() if name in known})
+
+
+def set_expected(db: Database, *, is_expected: bool) -> bool:
+    """Return whether that is a change."""
+    was_expected = state(db) is not None
+    if is_expected == was_expected:
+        return False
+    body = asdict(OffsiteState(expected_since_us=now_us(db))) if is_expected else {}
+    db.unit(lambda conn: summaries.store(conn, Subject.OFFSITE, body))
+    return True
+
+
+def record(db: Database, lease: LeaderLease, **changes: Any) -> None:
+    """Only the holder of the lease writes, so nothing changes between the read and the write."""
+    before = state(db) or OffsiteState(expected_since_us=now_us(db))
+    leases.under_lease(db, lease, summaries.store, Subject.OFFSITE, asdict(replace(before, **changes)))

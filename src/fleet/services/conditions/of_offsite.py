@@ -1,0 +1,46 @@
+"""An off-site copy that has failed, or is overdue."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from fleet.ledger.backup import offsite
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.model.condition import Condition, Severity, one_line
+from fleet.model.condition import ConditionKind as Kind
+from fleet.services.conditions.probes import Probe
+
+OVERDUE_HOURS: Final = 48  # from the beginning of one set, so the next has a day to end
+PAUSE_SECONDS: Final = 120.0
+FAILURE_CHARACTERS_MAX: Final = 500
+_NEXT_STEP: Final = (
+    "On the control hosts, `journalctl --unit sf-offsite` gives the cause, and `fleet ctl offsite run` tries again."
+)
+
+
+def probe(db: Database) -> Probe:
+    return Probe({Kind.OFFSITE_FAILED, Kind.OFFSITE_OVERDUE}, partial(_find, db), PAUSE_SECONDS)
+
+
+def _find(db: Database) -> Iterator[Condition]:
+    state = offsite.state(db)
+    if state is None:
+        return
+    if state.failure is not None:
+        failure = one_line(state.failure)[:FAILURE_CHARACTERS_MAX].removesuffix(".")
+        yield Condition(
+            kind=Kind.OFFSITE_FAILED,
+            severity=Severity.WARNING,
+            sentence=f"The last off-site run failed on {state.host}: {failure}.",
+            next_step=_NEXT_STEP,
+        )
+    overdue_at_us = (state.copied_at_us or state.expected_since_us) + OVERDUE_HOURS * 3_600_000_000
+    if now_us(db) > overdue_at_us:
+        yield Condition(
+            kind=Kind.OFFSITE_OVERDUE,
+            severity=Severity.WARNING,
+            sentence="The off-site repository has no complete set from the last two days.",
+            next_step=_NEXT_STEP,
+            started_at=overdue_at_us,
+        )

@@ -1,0 +1,27 @@
+"""The off-site copy, from what its runs record."""
+
+from fleet.ledger.backup import offsite
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.records.control_plane import leases
+from fleet.services.conditions import of_offsite
+from tests.support.services.probed import probed
+
+DAY_US = 86_400_000_000
+
+
+def test_copy_is_overdue_after_two_days_unless_none_is_expected(db):
+    def found(**changes):
+        if changes:
+            offsite.record(db, lease, **changes)
+        return list(probed(db, of_offsite.probe(db)))
+
+    lease = leases.acquire(db, "offsite", "c1", 3600)
+    assert found() == []
+    assert offsite.set_expected(db, is_expected=True)
+    assert found() == []
+    assert found(expected_since_us=now_us(db) - 3 * DAY_US) == ["offsite_overdue"]
+    assert not offsite.set_expected(db, is_expected=True)
+    assert found(copied_at_us=now_us(db) - DAY_US) == []
+    assert found(copied_at_us=now_us(db) - 3 * DAY_US, failure="no\nanswer") == ["offsite_failed", "offsite_overdue"]
+    assert offsite.set_expected(db, is_expected=False)
+    assert found() == []

@@ -1,0 +1,182 @@
+"""`fleet ctl offsite run` with real restic. Each start of it costs half a second, so most tests are for the soak."""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from fleet.ledger.backup import history
+from fleet.ledger.backup import offsite as records
+from fleet.ledger.records.control_plane import leases
+from fleet.services.conditions import of_offsite
+from fleet.services.offsite import restic, run, sets
+from fleet.services.offsite.restic import Restic
+from tests.servers import wait_until
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.rigs.disk_snapshots import store_of, taken
+from tests.support.rigs.sites import site
+from tests.support.services.offsite_setup import offsite
+from tests.support.services.probed import probed
+
+__all__ = ["offsite", "site"]
+pytestmark = pytest.mark.system
+
+
+def conditions(site):
+    return probed(site.db, of_offsite.probe(site.db))
+
+
+def earlier_set(offsite, day, *tags):
+    """Store a set of this fleet's ledger, as of that day. Later tags replace earlier ones."""
+    values = {"set": day, "ledger": history.ledger_id(offsite.site.db), "format": "r0034", "snapshots": 0}
+    listed = ["fleet", *(f"{name}={value}" for name, value in values.items() if f"{name}=other" not in tags), *tags]
+    source = offsite.site.folder / "config"
+    offsite.restic("backup", f"--time={day} 06:00:00", f"--host=host-{day}", f"--tag={','.join(listed)}", source)
+
+
+def test_bad_repository_is_a_condition_and_changes_nothing(offsite, site):
+    assert "cannot be opened" in offsite.refusal("run")
+    assert not offsite.repository.exists()
+    offsite.command("init")
+    before = offsite.stored_files()
+    offsite.configure(RESTIC_PASSWORD="another")
+
+    assert "wrong password" in offsite.refusal("run")
+    assert "restic init failed" in offsite.refusal("init")
+
+    assert offsite.stored_files() == before
+    assert "wrong password" in conditions(site)["offsite_failed"].sentence
+    assert leases.holder_of(site.db, run.LEASE) is None
+
+
+def test_silent_server_is_given_up(offsite, monkeypatch):
+    monkeypatch.setattr(restic, "OPEN_SECONDS_MAX", 1)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        offsite.configure(RESTIC_REPOSITORY=f"rest:http://ann:hunter2@127.0.0.1:{silent.getsockname()[1]}/")
+
+        refusal = offsite.refusal("list")
+
+    assert "got no answer within 1 s" in refusal
+    assert "hunter2" not in refusal
+
+
+def test_new_fleet_does_not_follow_the_sets_of_a_lost_one(offsite):
+    offsite.command("init")
+    earlier_set(offsite, "2020-01-01", "ledger=other", "complete")
+    before = offsite.stored_files()
+
+    assert "is from another ledger" in offsite.refusal("run")
+
+    assert offsite.stored_files() == before
+
+
+def test_one_host_runs_at_a_time(offsite, site):
+    leases.acquire(site.db, run.LEASE, "c2", run.LEASE_SECONDS)
+
+    assert "c2 is making an off-site copy" in offsite.refusal("run")
+
+    assert records.state(site.db) is None
+
+
+@pytest.mark.soak
+def test_only_expired_sets_of_the_own_series_go(offsite):
+    offsite.command("init")
+    offsite.restic("backup", "--time=2019-01-01 06:00:00", offsite.site.folder / "config")
+    earlier_set(offsite, "2019-06-01", "ledger=other", "complete")
+    for day in ("2020-01-30", "2020-01-31", "2020-02-01", "2020-02-02"):
+        earlier_set(offsite, day, "complete")
+    earlier_set(offsite, "2020-02-03")
+    earlier_set(offsite, "2020-02-04", "ledger=other", "complete")
+    offsite.configure(OFFSITE_KEEP_DAILY="2", OFFSITE_KEEP_WEEKLY="0", OFFSITE_KEEP_MONTHLY="3")
+
+    made = offsite.command("run", "--new-series")
+
+    names = [found["name"] for found in offsite.command("list")["items"]]
+    assert names == [made["name"], "2020-02-04", "2020-02-02", "2020-01-31", "2019-06-01"]
+    assert len(json.loads(offsite.restic("snapshots", "--json"))) == len(names) + 1
+
+
+@pytest.mark.soak
+def test_damaged_repository_keeps_its_old_sets(offsite, site, monkeypatch):
+    monkeypatch.setattr(run, "CHECK_PARTS", 1)
+    offsite.command("init")
+    (site.folder / "config").write_text("# to fill a pack\n")
+    earlier_set(offsite, "2020-01-01", "complete")
+    [index_id] = offsite.restic("list", "index", "--quiet").split()
+    packs = json.loads(offsite.restic("cat", "index", index_id))["packs"]
+    [pack_id] = [pack["id"] for pack in packs if pack["blobs"][0]["type"] == "data"]
+    pack = offsite.repository / "data" / pack_id[:2] / pack_id
+    pack.chmod(0o600)
+    pack.write_bytes(bytes(pack.stat().st_size))
+    offsite.configure(OFFSITE_KEEP_DAILY="1", OFFSITE_KEEP_WEEKLY="0", OFFSITE_KEEP_MONTHLY="0")
+
+    assert "restic check failed" in offsite.refusal("run")
+
+    assert len(offsite.command("list")["items"]) == 2
+    assert conditions(site).keys() == {"offsite_failed"}
+
+
+@pytest.mark.soak
+def test_next_host_takes_over_after_a_crash_and_a_third_has_nothing_to_do(offsite, site, monkeypatch):
+    offsite.command("init")
+    command = ["restic", "backup", "--stdin"]
+    with subprocess.Popen(command, env=os.environ | offsite.variables, stdin=subprocess.PIPE) as crashing:
+        wait_until(lambda: offsite.restic("list", "locks", "--no-lock", "--quiet"), seconds=120, what="restic's lock")
+        crashing.kill()
+    leases.acquire(site.db, run.LEASE, "dead", 1)
+    monkeypatch.setattr(run, "TURN_SECONDS", 0.1)
+
+    assert offsite.command("run", "--nightly")["complete"]
+    assert offsite.command("run", "--nightly") == {}
+
+    assert len(offsite.command("list")["items"]) == 1
+
+
+@pytest.mark.soak
+def test_host_that_has_lost_its_lease_stops(offsite, site, monkeypatch):
+    def be_overtaken(self, *_arguments):
+        execute(site.db, "UPDATE leases SET expires_at = 0")
+        leases.acquire(site.db, run.LEASE, "c2", run.LEASE_SECONDS)
+        assert self.stop.wait(120)
+
+    offsite.command("init")
+    monkeypatch.setattr(run, "RENEW_SECONDS", 0.1)
+    monkeypatch.setattr(Restic, "back_up", be_overtaken)
+
+    assert "taken over" in offsite.refusal("run")
+
+    assert leases.holder_of(site.db, run.LEASE) == "c2"
+    assert records.state(site.db) is None
+
+
+@pytest.mark.soak
+def test_set_without_a_file_is_reported_and_an_empty_store_makes_none(offsite, site):
+    lost, kept = (taken(site, uuid, f"of-{number}") for number, uuid in enumerate(site.fill(2)))
+    offsite.command("init")
+    shutil.rmtree(store_of(site).folder / lost.uuid)
+
+    assert "without snapshot of-0" in offsite.refusal("run")
+
+    shutil.rmtree(store_of(site).folder / kept.uuid)
+    assert "mount the store" in offsite.refusal("run")
+    assert [found["snapshots"] for found in offsite.command("list")["items"]] == [1]
+
+
+@pytest.mark.soak
+def test_set_that_restic_could_not_finish_is_never_the_newest(offsite, site, monkeypatch):
+    back_up = Restic.back_up
+    offsite.command("init")
+    earlier_set(offsite, "2020-01-01", "complete")
+    unreadable = Path(f"/proc/{os.getpid()}/mem")  # even root gets an error at its first byte
+    monkeypatch.setattr(Restic, "back_up", lambda self, paths, *rest: back_up(self, [*paths, unreadable], *rest))
+
+    assert "the set is incomplete" in offsite.refusal("run")
+
+    known = sets.listing(Restic(offsite.variables))
+    assert [found.is_complete for found in known] == [False, True]
+    assert sets.choose(known, None).name == "2020-01-01"
+    assert rows(site.db, "SELECT 1 FROM snapshot_holds") == []
