@@ -127,3 +127,17 @@ def test_unpacked_set_gives_a_new_host_the_store_and_the_ledger(offsite, site, c
     assert [path.parent.name for path in new_host.glob("store/*/deleted")] == [chain[0].uuid]
     assert (new_host / "images" / image.name).read_bytes() == b"image"
     assert archive.check(new_host / "ledger.zip", migrate.head()).ledger_format == migrate.head()
+
+
+@pytest.mark.soak
+def test_damage_in_the_repository_costs_only_the_folder_that_it_hits(offsite, site, chain):
+    folder = store_of(site).folder
+    name = offsite.command("run")["name"]
+    offsite.damage((folder / chain[2].uuid / "manifest.json").read_bytes())
+    for snapshot in chain:
+        shutil.rmtree(folder / snapshot.uuid)
+
+    [lost] = offsite.command("unpack", name, site.folder / "ledger.zip", status=1)["items"]
+
+    assert chain[2].uuid in lost["file"]
+    assert store_of(site).uuids() == {chain[0].uuid, chain[1].uuid}

@@ -106,16 +106,12 @@ def test_damaged_repository_keeps_its_old_sets(offsite, site, monkeypatch):
     offsite.command("init")
     (site.folder / "config").write_text("# to fill a pack\n")
     earlier_set(offsite, "2020-01-01", "complete")
-    [index_id] = offsite.restic("list", "index", "--quiet").split()
-    packs = json.loads(offsite.restic("cat", "index", index_id))["packs"]
-    [pack_id] = [pack["id"] for pack in packs if pack["blobs"][0]["type"] == "data"]
-    pack = offsite.repository / "data" / pack_id[:2] / pack_id
-    pack.chmod(0o600)
-    pack.write_bytes(bytes(pack.stat().st_size))
+    offsite.damage((site.folder / "config").read_bytes())
     offsite.configure(OFFSITE_KEEP_DAILY="1", OFFSITE_KEEP_WEEKLY="0", OFFSITE_KEEP_MONTHLY="0")
 
     assert "restic check failed" in offsite.refusal("run")
 
+    assert offsite.command("run", "--nightly") == {}
     assert len(offsite.command("list")["items"]) == 2
     assert conditions(site).keys() == {"offsite_failed"}
 

@@ -1,5 +1,6 @@
 """A rig with a repository of restic in a folder, and the `fleet ctl offsite` of its control host."""
 
+import hashlib
 import json
 import os
 import subprocess
@@ -48,6 +49,18 @@ class Offsite:
         return subprocess.run(
             ["restic", *arguments], env=environment, capture_output=True, text=True, check=True
         ).stdout
+
+    def damage(self, content: bytes) -> None:
+        """Overwrite the blob of a small file in its pack."""
+        blob_id = hashlib.sha256(content).hexdigest()
+        indexes = [self.restic("cat", "index", name) for name in self.restic("list", "index", "--quiet").split()]
+        packs = [pack for index in indexes for pack in json.loads(index)["packs"]]
+        [(pack_id, blob)] = [(pack["id"], blob) for pack in packs for blob in pack["blobs"] if blob["id"] == blob_id]
+        path = self.repository / "data" / pack_id[:2] / pack_id
+        path.chmod(0o600)
+        with path.open("r+b") as file:
+            file.seek(blob["offset"])
+            file.write(bytes(blob["length"]))
 
     def stored_files(self) -> set[Path]:
         return {path for path in self.repository.rglob("*") if path.is_file()}

@@ -22,6 +22,7 @@ from typing import Final
 
 from fleet.config import Settings
 from fleet.ledger.backup import history, offsite
+from fleet.ledger.backup.offsite import OffsiteState
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
@@ -42,6 +43,7 @@ RENEW_SECONDS = 30.0
 TURN_SECONDS = 30.0
 TURNS_MAX: Final = 2400  # 20 hours, so that the timer's next night finds the unit ended
 SAME_NIGHT_US: Final = 3_600_000_000  # the timers of two hosts fire within this time
+SAME_DAY_US: Final = 20 * SAME_NIGHT_US
 CHECK_PARTS: Final = 30
 ALWAYS_KEPT: Final = "2d"  # else a second run of a day would replace the first, such as the one before an accident
 NAMES_SHOWN_MAX: Final = 5
@@ -68,16 +70,14 @@ class OffsiteRun:
 
     def in_turn(self) -> OffsiteSet | None:
         """Wait for the other hosts, and run unless one has made tonight's set. So a host that dies is replaced."""
-        night_began_us = now_us(self.db) - SAME_NIGHT_US
+        fired_at_us = now_us(self.db)
         for _ in range(TURNS_MAX):
             lease = leases.acquire_when_free(self.db, LEASE, self.host, LEASE_SECONDS)
             if lease is None:
                 self.restic.stop.wait(TURN_SECONDS)
                 continue
             with self._under(lease):
-                state = offsite.state(self.db)
-                is_done = state is not None and state.failure is None and (state.copied_at_us or 0) > night_began_us
-                return None if is_done else self._run(lease)
+                return self._run(lease) if _is_due(offsite.state(self.db), fired_at_us) else None
         return None
 
     @contextmanager
@@ -184,6 +184,13 @@ class OffsiteRun:
         counts = [f"--keep-{period}={count}" for period, count in self.kept.items()]
         # Without an empty grouping, restic would count the sets of each host and each list of paths separately.
         self.restic.forget(sets.of_series(ledger_id), "--group-by=", f"--keep-within={ALWAYS_KEPT}", *counts, "--prune")
+
+
+def _is_due(state: OffsiteState | None, fired_at_us: int) -> bool:
+    """A run that fails after its copy is not repeated until the next night: each check downloads much."""
+    if state is None or state.copied_at_us is None:
+        return True
+    return fired_at_us - state.copied_at_us >= (SAME_NIGHT_US if state.failure is None else SAME_DAY_US)
 
 
 def _holder(lease: LeaderLease) -> str:
