@@ -593,6 +593,17 @@ class Restore(Snapshot):
         self.expect(self.uuid, "running", SOURCE)
 
 
+class RestoreFromChain(Restore):
+    """Its parent is deleted, and stays only for it."""
+
+    def take(self) -> str:
+        parent = super().take()
+        child = super().take()
+        assert disk_snapshots.get(self.rig.db, child).has_increments
+        self.cluster.request("DELETE", f"/snapshots/{parent}")
+        return child
+
+
 class CreateFromSnapshot(Snapshot):
     def prepare(self) -> None:
         super().prepare()

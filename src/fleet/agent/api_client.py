@@ -2,8 +2,9 @@
 
 import json
 import ssl
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
@@ -60,18 +61,30 @@ class NodeApiClient:
 
     def call(self, call: NodeCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
-        path = f"/nodes/{self._node}/calls/{call.name}"
         body = to_json(call.signature.bind(*args, **kwargs).arguments)
+        what = f"the API call {call.name}"
+        return self._ask_hosts(f"calls/{call.name}", body, lane=call.lane, what=what, decode=partial(_result, call))
+
+    def fetch(self, path: str) -> bytes:
+        """Like `call`, for some MiB at a path below the node's."""
+        return self._ask_hosts(path, None, lane=Lane.STORE, what="the download from the API", decode=bytes)
+
+    def _ask_hosts(
+        self, below_node: str, body: bytes | None, *, lane: Lane, what: str, decode: Callable[[bytes], R]
+    ) -> R:
+        method = "GET" if body is None else "POST"
+        path = f"/nodes/{self._node}/{below_node}"
         headers = {"Authorization": f"Bearer {self._token()}", "Content-Type": "application/json"}
         failures: list[str] = []
         first = self._current
-        answer_seconds = ANSWER_SECONDS[call.lane]
         for host in self._hosts[first:] + self._hosts[:first]:
             try:
                 # Each node call is safe to repeat.
-                answer = host.request("POST", path, body, headers, answer_seconds=answer_seconds, repeatable=True)
+                answer = host.request(method, path, body, headers, answer_seconds=ANSWER_SECONDS[lane], repeatable=True)
                 _require_no_redirect(host, path, answer)
-                result = _result(call, answer.status, answer.data)
+                if answer.status != HTTPStatus.OK:
+                    raise _error(answer.status, answer.data)
+                result = decode(answer.data)
             except (NoAnswer, _HostFailed) as error:
                 failures.append(f"{host.url}: {error}")
                 if isinstance(error, NoAnswer) and isinstance(error.cause, TimeoutError):
@@ -86,7 +99,7 @@ class NodeApiClient:
                 self._current = self._hosts.index(host)
                 _log.warning("api.failed_over", to=host.url, reason="; ".join(failures))
             return result
-        raise ApiUnavailable(f"the API call {call.name} failed ({'; '.join(failures)})")
+        raise ApiUnavailable(f"{what} failed ({'; '.join(failures)})")
 
     @contextmanager
     def transfer(
@@ -116,32 +129,6 @@ class NodeApiClient:
             message = "the transfer between the node and the API failed"
             _log.warning("api.transfer_failed", url=host.url, reason=str(error))
             raise ApiUnavailable(f"{message}: {error}") from error
-
-    def fetch(self, path: str) -> bytes:
-        """GET some MiB from a path below the node's, on a kept connection. Each host gets one try."""
-        headers = {"Authorization": f"Bearer {self._token()}"}
-        failures = []
-        first = self._current
-        for host in self._hosts[first:] + self._hosts[:first]:
-            try:
-                answer = host.request(
-                    "GET",
-                    f"/nodes/{self._node}/{path}",
-                    None,
-                    headers,
-                    answer_seconds=ANSWER_SECONDS[Lane.STORE],
-                    repeatable=True,
-                )
-                if answer.status != HTTPStatus.OK:
-                    raise _error(answer.status, answer.data)
-            except (NoAnswer, _HostFailed) as error:
-                failures.append(f"{host.url}: {error}")
-                continue
-            if failures:
-                self._current = self._hosts.index(host)
-            return answer.data
-        _log.warning("api.transfer_failed", reason="; ".join(failures))
-        raise ApiUnavailable(f"the transfer between the node and the API failed ({'; '.join(failures)})")
 
     def transfer_lines(self, path: str) -> Iterator[dict[str, Any]]:
         """Start long work that answers with a line of JSON for each step. A line with a `code` is its error."""
@@ -177,13 +164,11 @@ def _require_no_redirect(host: Host, path: str, answer: BaseHTTPResponse) -> Non
         raise _HostFailed(f"it redirects to {target}; if that is the API, put it into API_URL")
 
 
-def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:
-    if status == HTTPStatus.OK:
-        try:
-            return call.result.validate_json(body)
-        except ValidationError:  # its text may quote user data
-            raise _HostFailed("this release cannot read the answer") from None
-    raise _error(status, body)
+def _result(call: NodeCall[P, R], body: bytes) -> R:
+    try:
+        return call.result.validate_json(body)
+    except ValidationError:  # its text may quote user data
+        raise _HostFailed("this release cannot read the answer") from None
 
 
 def _error(status: int, body: bytes) -> Exception:

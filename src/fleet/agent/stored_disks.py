@@ -58,6 +58,7 @@ def disk_source(
 
 def _in_ranges(attempt: OperationAttempt, disk_name: str, files: DiskFiles) -> StoredDisk:
     def read_range(sha256: str, offset: int, count: int) -> bytes:
+        attempt.fault("worker_during_snapshot_read")
         span = range(offset, offset + count)
         with transfer_errors():
             return attempt.repeating(partial(attempt.store.read_range, attempt.leased, disk_name, sha256, span))

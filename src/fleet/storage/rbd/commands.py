@@ -30,6 +30,7 @@ CALL_SECONDS: Final = 60.0
 CALLS_AT_ONCE: Final = 8
 _OVERRIDES: Final = ("CEPH_ARGS", "CEPH_CONF", "CEPH_KEYRING")
 _DETAIL_CHARACTERS: Final = 300
+_CLOSE_SECONDS: Final = 10.0
 _PIPE_BYTES: Final = 2**20  # the most that Linux allows by default
 
 _KEY: Final = re.compile(r"A[A-Za-z0-9+/]{30,}={0,2}")
@@ -230,6 +231,9 @@ def _run_fed(
             process.stdin.close()
             process.wait(seconds)
         finally:
+            process.stdin.close()
+            with suppress(subprocess.TimeoutExpired):  # after a kill, Ceph would keep its image open for 30 s
+                process.wait(min(seconds, _CLOSE_SECONDS))
             process.kill()
         log.seek(max(0, os.fstat(log.fileno()).st_size - _PIPE_BYTES))
         return subprocess.CompletedProcess(command, process.returncode, b"", log.read())

@@ -4,6 +4,7 @@ import { Problem, get, idempotentPost, may, post, request, session } from "../li
 import { el } from "../lib/dom.js";
 import { save, transfer } from "../lib/files.js";
 import { fileSize } from "../lib/format.js";
+import { joinChain } from "../lib/qcow2_chain.js";
 import { go, route } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
 import { NAMES } from "../lib/types.js";
@@ -12,6 +13,8 @@ import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, copyable, facts, notice, warningsOf, when } from "../ui/widgets.js";
 import { openStop } from "./instance.js";
+
+const RANGE_BYTES = 8 * 2 ** 20; // the most that the API sends at once
 import { actionButton, refusalOf } from "./offer.js";
 
 export function takeSnapshotButton(instance) {
@@ -104,23 +107,52 @@ function restore(snapshot) {
   };
 }
 
-function download({ uuid, name, disks }, { name: disk, size_bytes: bytes, sha256: digest }) {
+async function checkedFile(name, work, { size_bytes: bytes, sha256: digest }, fetchFile) {
+  const file = await fetchFile(transferStep(work, "Downloading", bytes));
+  const found = await sha256(file, transferStep(work, "Checking", bytes));
+  if (found !== digest) throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs.` });
+  return file;
+}
+
+async function inRanges(path, bytes, { signal, onProgress }) {
+  const ranges = [];
+  for (let offset = 0; offset < bytes; offset += RANGE_BYTES) {
+    const step = { signal, onProgress: (loaded) => onProgress(offset + loaded) };
+    ranges.push(await transfer("GET", `${path}&offset=${offset}&count=${RANGE_BYTES}`, step));
+  }
+  return new Blob(ranges);
+}
+
+async function wholeDisk({ uuid, name }, disk, work) {
+  const { chain } = await request("GET", `/snapshots/${uuid}/files?disk=${disk}`);
+  if (chain.length === 1) {
+    return checkedFile(name, work, chain[0], (step) => transfer("GET", `/snapshots/${uuid}/disk?disk=${disk}`, step));
+  }
+  const files = [];
+  for (const stored of chain) {
+    const path = `/snapshots/${uuid}/files/${stored.sha256}?disk=${disk}`;
+    files.push(await checkedFile(name, work, stored, (step) => inRanges(path, stored.size_bytes, step)));
+  }
+  return joinChain(files);
+}
+
+function download({ uuid, name, disks }, { name: disk }) {
   const isOnly = disks.length === 1;
   const fileName = isOnly ? `${name}.qcow2` : `${name}.${disk}.qcow2`;
   const command = `fleet snapshot export ${uuid} FILE${isOnly ? "" : ` --disk ${disk}`}`;
   return {
     title: isOnly ? `Export snapshot ${name}` : `Export disk ${disk} of snapshot ${name}`,
     confirm: "Download",
-    preview: () => [
-      el("p", `The browser downloads ${fileSize(bytes)}, checks the SHA-256, and saves ${fileName}.`),
-      el("p.soft", "It needs twice that space. For a large file, use ", copyable(command)),
-    ],
+    async preview() {
+      const { chain } = await request("GET", `/snapshots/${uuid}/files?disk=${disk}`);
+      const bytes = chain.reduce((sum, file) => sum + file.size_bytes, 0);
+      return [
+        el("p", `The browser downloads ${fileSize(bytes)}, checks the SHA-256, and saves ${fileName}.`),
+        el("p.soft", "It needs twice that space. For a large file, use ", copyable(command)),
+      ];
+    },
     async run(_, work) {
-      const path = `/snapshots/${uuid}/disk?disk=${disk}`;
-      const file = await transfer("GET", path, transferStep(work, "Downloading", bytes));
-      const found = await sha256(file, transferStep(work, "Checking", bytes));
-      if (found !== digest) throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs.` });
-      save(file, fileName);
+      save(await wholeDisk({ uuid, name }, disk, work), fileName);
       return notice("good", `${fileName} is intact. The browser saves it with its downloads.`);
     },
   };

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.disks import ROOT, Disk
+from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB, MIB
 from fleet.storage.markers import Markers
@@ -91,6 +93,36 @@ def test_alias_of_a_killed_rename_frees_its_name(ceph: Ceph, images: RbdImages) 
     images.remove("alias")
 
     assert images.read("disk") == b"data"
+
+
+def test_blocks_arrive_in_a_thin_image(ceph: Ceph, images: RbdImages) -> None:
+    indexes = [0, 1, 3, *range(60, 70), GIB // BLOCK_BYTES - 1]
+    images.create("new", GIB)
+
+    images.write_blocks("new", ((index, bytes([index % 251 + 1]) * BLOCK_BYTES) for index in indexes))
+
+    expected = b"".join(bytes([index + 1 if index in indexes else 0]) * BLOCK_BYTES for index in range(72))
+    assert ceph.read(images.location("new"), 0, len(expected)) == expected
+    assert ceph.read(images.location("new"), GIB - 1, 1) == bytes([indexes[-1] % 251 + 1])
+    assert (images.info("new").size_bytes, images.own_bytes("new")) == (GIB, 3 * 4 * MIB)
+
+
+def test_failed_write_of_a_block_is_reported(images: RbdImages) -> None:
+    images.create("small", MIB)
+    with pytest.raises(OSError, match="import-diff"):
+        images.write_blocks("small", [(1000, b"x" * BLOCK_BYTES)])
+
+
+def test_image_of_a_broken_stream_can_be_discarded_at_once(images: RbdImages, tmp_path: Path) -> None:
+    def blocks():
+        yield from ((index, b"x" * BLOCK_BYTES) for index in range(200))
+        raise refused("damaged")
+
+    volumes = volumes_of(images, tmp_path)
+    with pytest.raises(HypervisorError, match="damaged"):
+        volumes.take_in(Disk("data", 1, "vms"), tmp_path / "transit", blocks(), needed_bytes=0, reserved_bytes=0)
+    volumes.discard_taken_in()
+    assert images.names() == []
 
 
 def test_full_pool_deletes_all_but_an_open_disk(ceph: Ceph, images: RbdImages, file: Path, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """A script stands in for `rbd`. The errors of the real commands are tested in `tests/hypervisor`."""
 
 import errno
+import itertools
 import os
 from pathlib import Path
 
@@ -13,13 +14,13 @@ KEY = "AQ" + "x" * 36 + "=="
 SHOW_PROGRESS = r"printf '\rImage flatten: %d%% complete...' 9 12 >&2"
 
 
-def failure_of(script: str, folder: Path, seconds: float = 60, watch=None) -> OSError:
+def failure_of(script: str, folder: Path, seconds: float = 60, watch=None, feed=None) -> OSError:
     program = folder / "rbd"
     program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
     with pytest.raises(OSError, match="rbd") as caught:
         Ceph(config_file=os.devnull, user="fleet", key_file=os.devnull).run(
-            str(program), "ls", seconds=seconds, watch=watch
+            str(program), "ls", seconds=seconds, watch=watch, feed=feed
         )
     return caught.value
 
@@ -72,3 +73,9 @@ def test_figure_that_is_no_number_is_unknown_and_names_stay(tmp_path: Path) -> N
 def test_other_bare_word_is_no_json(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="the answer is no JSON"):
         answer_to('{"score":infinite}', tmp_path)
+
+
+def test_feed_ends_when_the_program_stops_reading_or_fails(tmp_path: Path) -> None:
+    endless = itertools.repeat(bytes(2**16))
+    assert failure_of("exec sleep 600", tmp_path, seconds=0.05, feed=endless).errno == errno.ETIMEDOUT
+    assert failure_of("echo no room >&2; exit 28", tmp_path, feed=endless).strerror == "no room"
