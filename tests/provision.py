@@ -249,6 +249,13 @@ GARAGE = Need(
     serves="the soak test of a lost site, as its S3 server",
     conda_package="garage=2.2",
 )
+BORG = Need(
+    name="borg",
+    commands=("borg",),
+    packages=("borgbackup",),
+    override="FLEET_TEST_BORG",
+    serves="the benchmark of incremental snapshots",
+)
 SHELLCHECK = Need(
     name="ShellCheck",
     commands=("shellcheck",),

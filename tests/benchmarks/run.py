@@ -43,6 +43,7 @@ from tests.benchmarks import (
     idle_ceph,
     idle_fleet,
     idle_node,
+    increments,
     keep_room,
     migrations,
     quota_creates,
@@ -79,6 +80,7 @@ NAMES = (
     "guests",
     "attach",
     "snapshots",
+    "increments",
     "disk-move",
     "migration",
     "ceph-guests",
@@ -141,6 +143,7 @@ class Bench:
         self._only: list[str] = arguments.only or list(NAMES)
         self._pace: creates.Pace = (1, 2.0) if arguments.quick else (5, 4.0)
         self._profile: Path | None = arguments.out if arguments.profile else None
+        self._data_mb: int = arguments.data_mb or (increments.QUICK_DATA_MB if arguments.quick else increments.DATA_MB)
         self._console = console
         self.figures: list[Figure] = []
 
@@ -152,6 +155,8 @@ class Bench:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
+        if "increments" in self._only:
+            self._measure(partial(increments.measure, self._data_mb, self._pace[0]))
         if "disk-move" in self._only:
             self._measure(partial(disk_moves.disk_move, self._pace[0]))
         if "migration" in self._only:
@@ -317,6 +322,7 @@ def arguments_of(words: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./dev bench", description="benchmarks, each beside its floors")
     parser.add_argument("--quick", action="store_true", help="one short round of everything")
     parser.add_argument("--only", action="append", choices=NAMES, help="may be given several times")
+    parser.add_argument("--data-mb", type=int, help="MiB of data on the disk of `increments`")
     parser.add_argument("--out", type=Path, default=Path("var/bench"), help="folder for bench.json and profiles")
     parser.add_argument("--profile", action="store_true", help="also run the API under cProfile")
     return parser.parse_args(words)
