@@ -253,6 +253,6 @@ def test_guest_of_a_removed_node_waits_until_ceph_blocks_that_node(site):
 
     assert (result.state, result.note) == ("restoring", "waits until node n1 is on Ceph's blocklist")
     assert site.homes(uuid) == []
-    execute(site.db, "UPDATE node_blocks SET state = 'blocked' WHERE name = 'n1'")
+    execute(site.db, "UPDATE node_blocks SET state = 'blocked', entries = addresses WHERE name = 'n1'")
     site.work()
     assert site.homes(uuid) == ["n2"]

@@ -513,6 +513,7 @@ def restore_guests(
     snapshot: Annotated[str | None, Option(help="For one instance: use this snapshot, not the last good one")] = None,
     rebuild: Annotated[bool, Option("--rebuild", help="Make disks anew that no snapshot has; needs INSTANCE")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only list what would happen to each guest and disk")] = False,
+    exit_code: ExitCode = False,
     yes: Annotated[bool, Option("--yes", help="Skip the confirmation")] = False,
     timeout: Annotated[int | None, Option(min=0, metavar="SECONDS", help="Stop waiting; the work goes on")] = None,
     config: Config = None,
@@ -527,6 +528,7 @@ def restore_guests(
     from fleet.model.errors import NodeNotFound
     from fleet.services.audit.revival import Order
 
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     if snapshot is not None and len(instances or ()) != 1:
         raise Misused("--snapshot needs exactly one instance")
     if rebuild and not instances:
