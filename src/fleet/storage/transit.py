@@ -47,11 +47,6 @@ class TransitFolders:
         """Each attempt has its own names, so a stalled worker never takes a newer, incomplete file for finished."""
         return self.folder(pool) / (uuid4().hex + suffix)
 
-    def new_file(self, suffix: str, pool: str = DEFAULT_POOL) -> Path:
-        path = self.new_path(suffix, pool)
-        path.touch(mode=0o600)
-        return path
-
     def offline_pools(self) -> set[str]:
         return {pool for pool in self._further_pools() if not self.storage.pools.is_online(pool)}
 
