@@ -34,6 +34,8 @@ NOT_STORED = {
     "/nodes/{name}/load-history",
     "/placements/stages",
     "/snapshots/{snapshot}/disk",
+    "/snapshots/{snapshot}/files",
+    "/snapshots/{snapshot}/files/{file}",
     "/status",
     "/storage/leftovers",
     "/storage/leftovers/{leftover_id}",

@@ -115,8 +115,8 @@ class Store:
     def download(self, leased, part):
         yield from self._reach("store.download").download(leased, part)
 
-    def read_range(self, leased, disk_name, sha256, span):
-        return self._reach("store.download").read_range(leased, disk_name, sha256, span)
+    def read_range(self, leased, disk_name, file_id, span):
+        return self._reach("store.download").read_range(leased, disk_name, file_id, span)
 
     def _reach(self, call: str) -> StoreOnThisHost:
         node = self._node

@@ -35,7 +35,7 @@ class StoreAccess(Protocol):
 
     def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]: ...
 
-    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
+    def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:
         """Read from one of the `DiskFiles`. Its errors still need `transfer_errors`, so that a caller can repeat it."""
 
 
@@ -74,8 +74,8 @@ class StoreOverApi:
         with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
             yield from pieces
 
-    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
-        path = _path(leased, f"disks/{disk_name}/files/{sha256}")
+    def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:
+        path = _path(leased, f"disks/{disk_name}/files/{file_id}")
         return self.control.fetch(f"{path}&offset={span.start}&count={len(span)}")
 
 
@@ -112,9 +112,9 @@ class StoreOnThisHost:
         with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:
             yield from file
 
-    def read_range(self, leased: LeasedOperation, disk_name: str, sha256: str, span: range) -> bytes:
+    def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:
         lease = Lease(leased.uuid, leased.number)
-        return read_range(self.control, lease, disk_name=disk_name, sha256=sha256, span=span)
+        return read_range(self.control, lease, disk_name=disk_name, file_id=file_id, span=span)
 
 
 def store_access(settings: Settings, control: ControlPlane, node: str) -> StoreAccess:

@@ -12,7 +12,7 @@ from fleet.agent.snapshot_store import transfer_errors
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import StoredFile
 from fleet.hypervisor.contract import DiskSource
-from fleet.model.disk_snapshot import VARIABLES, Content, DiskFiles, DiskSnapshot
+from fleet.model.disk_snapshot import VARIABLES, DiskFile, DiskFiles, DiskSnapshot
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import file_errors
 from fleet.model.errors import ApiUnavailable
@@ -57,16 +57,16 @@ def disk_source(
 
 
 def _in_ranges(attempt: OperationAttempt, disk_name: str, files: DiskFiles) -> StoredDisk:
-    def read_range(sha256: str, offset: int, count: int) -> bytes:
+    def read_range(file_id: str, offset: int, count: int) -> bytes:
         attempt.fault("worker_during_snapshot_read")
         span = range(offset, offset + count)
         with transfer_errors():
-            return attempt.repeating(partial(attempt.store.read_range, attempt.leased, disk_name, sha256, span))
+            return attempt.repeating(partial(attempt.store.read_range, attempt.leased, disk_name, file_id, span))
 
-    def stored(content: Content) -> StoredFile:
-        return StoredFile(content.size_bytes, content.sha256, partial(read_range, content.sha256))
+    def stored(file: DiskFile) -> StoredFile:
+        return StoredFile(file.size_bytes, file.sha256, partial(read_range, file.id))
 
-    return StoredDisk([stored(file) for file in files.chain], files.sums and stored(files.sums))
+    return StoredDisk([stored(file) for file in files.chain], None if files.sums is None else stored(files.sums))
 
 
 def _whole(attempt: OperationAttempt, snapshot: DiskSnapshot, part: str) -> IncomingFile:

@@ -20,7 +20,7 @@ from fleet.services.operations.snapshots.snapshot_transfers import CHECK_SECONDS
 BINARY: Final = "application/octet-stream"
 FILE_CONTENT: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "binary"}}}}
 
-FileDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the SHA-256 of the file")]
+FileId = Annotated[str, Path(pattern="^[a-z0-9-]{1,36}$", description="the `id` of the file")]
 RangeOffset = Annotated[int, Query(ge=0, le=2**62, description="the first byte")]
 RangeCount = Annotated[int, Query(ge=1, le=RANGE_BYTES_MAX, description="the answer has fewer only at the file's end")]
 

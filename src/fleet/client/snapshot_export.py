@@ -36,10 +36,10 @@ class ChainExport:
         output.write(header)
 
     def _file(self, described: Mapping[str, Any]) -> StoredFile:
-        return StoredFile(described["size_bytes"], described["sha256"], partial(self._read_range, described["sha256"]))
+        return StoredFile(described["size_bytes"], described["sha256"], partial(self._read_range, described["id"]))
 
-    def _read_range(self, sha256: str, offset: int, count: int) -> bytes:
+    def _read_range(self, file_id: str, offset: int, count: int) -> bytes:
         query = {"disk": self._disk, "offset": offset, "count": count}
         pieces: list[bytes] = []
-        self._session.download(with_query(f"{self._snapshot_path}/files/{sha256}", query), pieces.append)
+        self._session.download(with_query(f"{self._snapshot_path}/files/{file_id}", query), pieces.append)
         return b"".join(pieces)

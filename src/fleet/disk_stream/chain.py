@@ -19,7 +19,7 @@ from fleet.disk_stream.qcow2_writer import TABLE_ENTRIES
 from fleet.disk_stream.stored_file import RANGE_BYTES_MAX, DamagedDisk, FileCursor, HashingReader, StoredFile
 from fleet.disk_stream.sums import BLOCK_BYTES, SUM_BYTES, ZERO_SUM, BadSums, SumsReader, block_count, sum_of
 
-BUFFERED_BYTES_MAX: Final = 32 * 2**20  # for the ranges of all increments together
+BUFFERED_BYTES_MAX: Final = 48 * 2**20  # for the ranges of all increments together
 
 Block = tuple[int, bytes]  # its index in the disk, and its BLOCK_BYTES bytes
 

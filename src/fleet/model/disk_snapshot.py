@@ -27,6 +27,7 @@ IMPORT_IDLE_SECONDS_MAX: Final = 900  # then an unfinished import is abandoned
 # A part is one file of a snapshot: a disk (`DiskSnapshot.part_of`), its sums (`sums_part`), or the variables of UEFI.
 VARIABLES: Final = "variables"
 _SUMS: Final = ".sums"
+SUMS_ID: Final = "sums"
 
 
 class DiskSnapshotState(StrEnum):
@@ -64,11 +65,18 @@ class Link:
 
 
 @dataclass(frozen=True, slots=True)
+class DiskFile:
+    id: str  # SUMS_ID, or the uuid of the snapshot that has this file of the chain
+    size_bytes: int
+    sha256: str
+
+
+@dataclass(frozen=True, slots=True)
 class DiskFiles:
     """All that a reader of one disk needs."""
 
-    chain: tuple[Content, ...]  # the newest first, and the full copy last
-    sums: Content | None
+    chain: tuple[DiskFile, ...]  # the newest first, and the full copy last
+    sums: DiskFile | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -117,20 +117,20 @@ def test_range_needs_the_lease_and_a_file_of_the_chain(site: Outage, increment: 
     leased = operations.lease(site.db, restoring(site, increment), "w", 60)
     _, full = reading.files_of(site.db, increment, "root").chain
 
-    def get(sha256: str, *, node: str = "n1", disk: str = "root", offset: int = 0, count: int = 3):
+    def get(file_id: str, *, node: str = "n1", disk: str = "root", offset: int = 0, count: int = 3):
         caller = Caller(namespace="", node=node, node_id=nodes.get(site.db, node).node_id)
-        path = f"/nodes/{node}/operations/{leased.uuid}/snapshot/disks/{disk}/files/{sha256}"
+        path = f"/nodes/{node}/operations/{leased.uuid}/snapshot/disks/{disk}/files/{file_id}"
         query = {"lease": leased.number, "offset": offset, "count": count}
         return client_for(site.context, lambda: caller).get(path, params=query)
 
-    assert get(full.sha256).content == b"QFI"
-    assert len(get(full.sha256, offset=full.size_bytes - 1).content) == 1
-    assert get(full.sha256, node="n2").json()["code"] == "lease_lost"
-    assert get(full.sha256, disk="other").status_code == 403
-    assert get(full.sha256, count=GIB).status_code == 400
-    assert get(later.sha256).status_code == 409
+    assert get(full.id).content == b"QFI"
+    assert len(get(full.id, offset=full.size_bytes - 1).content) == 1
+    assert get(full.id, node="n2").json()["code"] == "lease_lost"
+    assert get(full.id, disk="other").status_code == 403
+    assert get(full.id, count=GIB).status_code == 400
+    assert get(later.uuid).status_code == 409
     stranger = client_for(site.context, lambda: Caller(namespace="other", key="k"))
-    assert stranger.get(f"/snapshots/{increment.uuid}/files/{full.sha256}?offset=0&count=3").status_code == 404
+    assert stranger.get(f"/snapshots/{increment.uuid}/files/{full.id}?offset=0&count=3").status_code == 404
 
 
 def test_node_of_an_older_release_gets_only_full_copies(site: Outage, increment: DiskSnapshot) -> None:

@@ -110,4 +110,4 @@ def test_long_chain_of_dense_files_needs_little_memory() -> None:
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 48 * MIB < count * BLOCK_BYTES
+    assert peak_bytes < 64 * MIB < count * BLOCK_BYTES

@@ -29,7 +29,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileDigest, RangeCount, RangeOffset, streamed
+from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileId, RangeCount, RangeOffset, streamed
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
@@ -148,6 +148,7 @@ class SnapshotAnswer(ResponseModel):
 
 
 class StoredFileAnswer(ResponseModel):
+    id: str
     size_bytes: int
     sha256: str
 
@@ -338,12 +339,12 @@ def list_files(
 ) -> DiskFilesAnswer:
     """List the stored files that make up one disk of a snapshot."""
     files = reading.files_of(ctx.database, _find_holding(ctx, caller, snapshot, namespace, disk), disk)
-    chain = [StoredFileAnswer.of(content) for content in files.chain]
+    chain = [StoredFileAnswer.of(file) for file in files.chain]
     return DiskFilesAnswer(chain=chain, sums=files.sums and StoredFileAnswer.of(files.sums))
 
 
 @router.get(
-    "/snapshots/{snapshot}/files/{sha256}",
+    "/snapshots/{snapshot}/files/{file}",
     operation_id="snapshot_read_file",
     response_class=Response,
     responses={200: FILE_CONTENT, **errors(404, 409)},
@@ -353,7 +354,7 @@ async def read_file(
     ctx: ContextDep,
     caller: CallerDep,
     snapshot: Reference,
-    sha256: FileDigest,
+    file: FileId,
     offset: RangeOffset,
     count: RangeCount,
     namespace: InNamespace = None,
@@ -363,7 +364,7 @@ async def read_file(
     found = await run_sync(_find_holding, ctx, caller, snapshot, namespace, disk)
     store = DiskSnapshotStore(ctx.settings)
     span = range(offset, offset + count)
-    read = partial(reading.read_range, ctx.database, store, found, disk_name=disk, sha256=sha256, span=span)
+    read = partial(reading.read_range, ctx.database, store, found, disk_name=disk, file_id=file, span=span)
     return Response(await run_sync(read, limiter=_exports), media_type=BINARY)
 
 

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import ContextDep, NodeOrAdminDep
 from fleet.api.routing import make_router
-from fleet.api.snapshot_streams import BINARY, FileDigest, RangeCount, RangeOffset, receive, streamed
+from fleet.api.snapshot_streams import BINARY, FileId, RangeCount, RangeOffset, receive, streamed
 from fleet.model.data_disks import NAME_PATTERN
 from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
@@ -49,18 +49,18 @@ async def download_part(ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, part
     return streamed(download, _threads)
 
 
-@router.get("/disks/{disk}/files/{sha256}", include_in_schema=False)
+@router.get("/disks/{disk}/files/{file}", include_in_schema=False)
 async def download_range(
     *,
     ctx: ContextDep,
     caller: NodeOrAdminDep,
     uuid: str,
     disk: Annotated[str, Path(pattern=f"^{NAME_PATTERN}$")],
-    sha256: FileDigest,
+    file: FileId,
     lease: LeaseNumber,
     offset: RangeOffset,
     count: RangeCount,
 ) -> Response:
     span = range(offset, offset + count)
-    read = partial(read_range, node_scope(ctx, caller), Lease(uuid, lease), disk_name=disk, sha256=sha256, span=span)
+    read = partial(read_range, node_scope(ctx, caller), Lease(uuid, lease), disk_name=disk, file_id=file, span=span)
     return Response(await run_sync(read, limiter=_threads), media_type=BINARY)

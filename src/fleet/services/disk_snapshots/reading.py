@@ -5,8 +5,8 @@ from collections.abc import Collection
 from contextlib import closing
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot, sums_part
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
+from fleet.model.disk_snapshot import SUMS_ID, DiskFile, DiskFiles, DiskSnapshot, sums_part
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.services.disk_snapshots import chains, verification
@@ -14,16 +14,19 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 
 
 def files_of(db: Database, snapshot: DiskSnapshot, disk_name: str) -> DiskFiles:
+    chain = []
+    for member in chains.chain_of(db, snapshot, disk_name):
+        content = member.disk_contents[disk_name]
+        chain.append(DiskFile(member.uuid, content.size_bytes, content.sha256))
     link = snapshot.links.get(disk_name)
-    files = tuple(member.disk_contents[disk_name] for member in chains.chain_of(db, snapshot, disk_name))
-    return DiskFiles(files, None if link is None else link.sums)
+    return DiskFiles(tuple(chain), None if link is None else DiskFile(SUMS_ID, link.sums.size_bytes, link.sums.sha256))
 
 
 def read_range(
-    db: Database, store: DiskSnapshotStore, snapshot: DiskSnapshot, *, disk_name: str, sha256: str, span: range
+    db: Database, store: DiskSnapshotStore, snapshot: DiskSnapshot, *, disk_name: str, file_id: str, span: range
 ) -> bytes:
-    """The SHA-256 names one of the disk's files. The span is cut at the file's end."""
-    owner, part = _find_file(db, snapshot, disk_name, sha256)
+    """The span is cut at the file's end."""
+    owner, part = _find_file(db, snapshot, disk_name, file_id)
     try:
         with store_errors(), closing(store.open(owner, part)) as file:
             return os.pread(file.fileno(), len(span), span.start)
@@ -32,13 +35,17 @@ def read_range(
         raise
 
 
-def _find_file(db: Database, snapshot: DiskSnapshot, disk_name: str, sha256: str) -> tuple[DiskSnapshot, str]:
-    if disk_name in snapshot.links and snapshot.links[disk_name].sums.sha256 == sha256:
+def _find_file(db: Database, snapshot: DiskSnapshot, disk_name: str, file_id: str) -> tuple[DiskSnapshot, str]:
+    """A long chain takes hundreds of ranges, so this loads only the ancestor in question."""
+    if file_id == SUMS_ID and disk_name in snapshot.links:
         return snapshot, sums_part(snapshot.part_of(disk_name))
-    for member in chains.chain_of(db, snapshot, disk_name):
-        if member.disk_contents[disk_name].sha256 == sha256:
-            return member, member.part_of(disk_name)
-    raise Conflict(f"disk {disk_name} of snapshot {snapshot.name} has no file with the SHA-256 {sha256}")
+    if file_id == snapshot.uuid:
+        return snapshot, snapshot.part_of(disk_name)
+    if file_id in snapshot_holds.held_by(db, snapshot.uuid, disk_name):
+        ancestor = disk_snapshots.stored(db, [file_id]).get(file_id)
+        if ancestor is not None and ancestor.part_of(disk_name) in ancestor.contents:
+            return ancestor, ancestor.part_of(disk_name)
+    raise Conflict(f"disk {disk_name} of snapshot {snapshot.name} has no file {file_id}")
 
 
 def has_increment(snapshot: DiskSnapshot, disk_names: Collection[str] | None) -> bool:

@@ -130,7 +130,7 @@ async function wholeDisk({ uuid, name }, disk, work) {
   }
   const files = [];
   for (const stored of chain) {
-    const path = `/snapshots/${uuid}/files/${stored.sha256}?disk=${disk}`;
+    const path = `/snapshots/${uuid}/files/${stored.id}?disk=${disk}`;
     files.push(await checkedFile(name, work, stored, (step) => inRanges(path, stored.size_bytes, step)));
   }
   return joinChain(files);

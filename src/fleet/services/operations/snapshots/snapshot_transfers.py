@@ -97,10 +97,10 @@ def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
     return Download(file, snapshot.contents[part].size_bytes, watch)
 
 
-def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, sha256: str, span: range) -> bytes:
+def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, file_id: str, span: range) -> bytes:
     snapshot = _being_installed(LeaseWatch(scope, lease).operation, disk_name)
     store = DiskSnapshotStore(scope.ctx.settings)
-    return reading.read_range(scope.db, store, snapshot, disk_name=disk_name, sha256=sha256, span=span)
+    return reading.read_range(scope.db, store, snapshot, disk_name=disk_name, file_id=file_id, span=span)
 
 
 @operation_call("snapshot.report_damage", *OperationKind)
