@@ -65,9 +65,10 @@ from fleet.services.audit import domain_corrections, domain_differences, revival
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing
-from fleet.services.disk_snapshots import catalogue, imports
+from fleet.services.disk_snapshots import catalogue, imports, verification
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.explaining import decisions, timeline
 from fleet.services.fencing import fence
 from fleet.services.leftovers import dropped_disks
@@ -103,6 +104,7 @@ from tests.support.hosts.fence_agents import StandInAgent
 from tests.support.ledger import fleet_setup, network_setup
 from tests.support.ledger.fleet_setup import ask, execute
 from tests.support.rigs.attempts import finish_operations, settle, worker_of
+from tests.support.rigs.chains import flip_a_bit
 from tests.support.services.placement_setup import ROOM, context, create, created, node, overtaken
 from tests.support.services.rescue_setup import record_rescue_events
 from tests.support.services.update_setup import update
@@ -594,6 +596,10 @@ def backed_up(db: Database, folder: Path) -> None:
     domain_corrections.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0])
 
     source = catalogue.find(db, "lost", None)
+    for _ in ("damaged", "repaired"):
+        flip_a_bit(store.path_of(source, "disk"))
+        verification.request(ctx, source, is_admin=True)
+        Verifier(replace(ctx, sleep=lambda _seconds: None)).work_off()
     fleet_setup.execute(db, "UPDATE disk_snapshots SET rotating = 1 WHERE name = 'lost'")
     keep_for(db, source, ["data"])
     wanted = imports.NewImport(

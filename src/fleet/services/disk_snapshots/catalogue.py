@@ -204,7 +204,8 @@ def tidy(ctx: Context) -> None:
         return
     store = sharing.proven_store(ctx)
     snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)
-    removal.reclaim(db, store)
+    with logged_errors(_log, "snapshots.hidden_files_left"):
+        removal.reclaim(db, store)
     deleted = disk_snapshots.deleted(db)
     for uuid in deleted:
         store.remove(uuid)

@@ -165,6 +165,8 @@ class DiskSnapshotStore:
             size_bytes = self.path_of(snapshot, part).stat().st_size
         except (FileNotFoundError, NotADirectoryError):
             return Damage.MISSING
+        except PermissionError:  # as for a folder that root has copied back
+            return Damage.UNREADABLE
         return None if size_bytes == snapshot.contents[part].size_bytes else Damage.WRONG_SIZE
 
     @store_errors()
@@ -175,7 +177,9 @@ class DiskSnapshotStore:
 
     @store_errors()
     def is_marked_hidden(self, uuid: str) -> bool:
-        return fresh(self._folder_of(uuid) / HIDDEN_MARK).exists()
+        with suppress(PermissionError):  # `evident_damage` reports that
+            return fresh(self._folder_of(uuid) / HIDDEN_MARK).exists()
+        return False
 
     @store_errors()
     def remove_parts(self, snapshot: DiskSnapshot, parts: Iterable[str]) -> None:

@@ -182,7 +182,8 @@ class Verifier:
             check = Check(snapshot.uuid, file.part, began_us, damage)
             leases.under_lease(self._db, self._lease, snapshot_checks.record, check)
         for uuid in {file.snapshot_uuid for file in files}:
-            self._mend_manifest(store, stored[uuid])
+            with logged_errors(_log, "snapshot.manifest_not_checked", snapshot=uuid):  # it must not hold up the line
+                self._mend_manifest(store, stored[uuid])
 
     def _damage_in(
         self, store: DiskSnapshotStore, snapshot: DiskSnapshot, part: str
