@@ -402,7 +402,7 @@ def test_member_that_is_behind_confirms_no_right(cluster, ledger, monkeypatch, r
         check(db)
         blocker.query("FLUSH TABLES WITH READ LOCK")
         other.sql("UPDATE leases SET number = number + 1", database=name)
-        assert leases.NUMBER.scalar(db, name=right) == lease.number
+        assert leases._LEADERS.number.scalar(db, name=right) == lease.number
         with pytest.raises(DatabaseUnavailable):
             check(db)
     cluster.wait_until_whole()

@@ -135,7 +135,7 @@ def test_next_host_takes_over_after_a_crash_and_a_third_has_nothing_to_do(offsit
 @pytest.mark.soak
 def test_host_that_has_lost_its_lease_stops(offsite, site, monkeypatch):
     def be_overtaken(self, *_arguments):
-        execute(site.db, "UPDATE leases SET expires_at = 0")
+        execute(site.db, "UPDATE job_leases SET expires_at = 0")
         leases.acquire(site.db, run.LEASE, "c2", run.LEASE_SECONDS)
         assert self.stop.wait(120)
 

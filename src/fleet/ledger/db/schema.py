@@ -802,6 +802,15 @@ table(
 )
 
 table(
+    "job_leases",  # like `leases`, for the API's account
+    column("name", Name, primary_key=True),
+    column("holder", String(255), ""),
+    column("number", BigInteger, "0"),
+    column("expires_at", Moment, "0"),
+    since=34,
+)
+
+table(
     "group_turns",  # `records/requests/group_turns.py`
     column("namespace", Name, primary_key=True),
     column("holder", String(36)),

@@ -40,7 +40,7 @@ from fleet.services.disk_snapshots.sharing import proven_store
 from fleet.services.disk_snapshots.store import FORMAT_MAX, MANIFEST, DiskSnapshotStore, Manifest, store_errors
 from fleet.telemetry import get_logger, logged_errors
 
-LEASE: Final = "snapshot-verifier"
+LEASE: Final = leases.JOB + "snapshot-verifier"
 LEASE_SECONDS: Final = 30
 RENEW_SECONDS: Final = 10.0
 DUE_SECONDS: Final = 6 * 86_400  # leaves a day for the reading

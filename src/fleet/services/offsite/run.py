@@ -37,7 +37,7 @@ from fleet.services.offsite.restic import Restic
 from fleet.services.offsite.sets import OffsiteSet
 from fleet.telemetry import get_logger, logged_errors
 
-LEASE: Final = "offsite"
+LEASE: Final = leases.JOB + "offsite"
 LEASE_SECONDS: Final = 300
 RENEW_SECONDS = 30.0
 TURN_SECONDS = 30.0

@@ -77,7 +77,8 @@ sf_mariadb_table_grants:
   instance_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instance_tags: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instances: {api: *no_delete, reconciler: *all}
-  leases: {api: *no_delete, reconciler: *no_delete}
+  job_leases: {api: *no_delete, reconciler: []}
+  leases: {api: [SELECT], reconciler: *no_delete}
   maintenance_guests: {api: *all, reconciler: *all}
   maintenance_nodes: {api: *all, reconciler: *all}
   namespace_claims: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}

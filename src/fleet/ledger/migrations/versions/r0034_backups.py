@@ -42,7 +42,8 @@ def _add_chains() -> None:
     column = "pinned BOOLEAN NOT NULL DEFAULT '0'"
     check = "CONSTRAINT ck_disk_snapshots_pinned CHECK (pinned = 0 OR state <> 'deleted')"
     joiner = " " if op.get_context().dialect.name == "sqlite" else ", ADD "
-    op.execute(DDL(f"ALTER TABLE disk_snapshots ADD COLUMN {column}{joiner}{check}"))
+    statement = f"ALTER TABLE disk_snapshots ADD COLUMN {column}{joiner}{check}"
+    op.execute(DDL(statement))  # type: ignore[no-untyped-call]  # SQLAlchemy does not annotate it
     op.create_index("ix_disk_snapshots_pinned", "disk_snapshots", ["pinned"])
     op.add_column("disk_snapshots", Column("verified_at", BigInteger))
     op.add_column("disk_snapshots", Column("verify_requested_at", BigInteger))
@@ -67,9 +68,18 @@ def _add_chains() -> None:
         **TABLE_OPTIONS,
     )
     op.create_index("ix_snapshot_checks_damage", "snapshot_checks", ["damage"])
+    op.create_table(
+        "job_leases",
+        Column("name", String(63), primary_key=True),
+        Column("holder", String(255), nullable=False, server_default=""),
+        Column("number", BigInteger, nullable=False, server_default="0"),
+        Column("expires_at", BigInteger, nullable=False, server_default="0"),
+        **TABLE_OPTIONS,
+    )
 
 
 def _drop_chains() -> None:
+    op.drop_table("job_leases")
     op.drop_table("snapshot_checks")
     op.drop_table("snapshot_holds")
     op.drop_column("snapshot_hosts", "knows_chains_at")
