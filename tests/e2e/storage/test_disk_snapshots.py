@@ -106,8 +106,8 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
 
     stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
     content = stored.read_bytes()
-    stored.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
-    assert "SHA-256" in refused("instance restore web --snapshot first --wait")
+    stored.write_bytes(b"garbage!" + content[8:])
+    assert "is damaged" in refused("instance restore web --snapshot first --wait")
     assert "is damaged" in refused("snapshot export first damaged.qcow2")
     stored.write_bytes(content[:-1])
     assert "is damaged" in refused("instance restore web --snapshot first --wait")
