@@ -61,7 +61,7 @@ def read_everything(client):
             parameters = inspect.signature(module.sync_detailed).parameters.values()
             if [parameter.name for parameter in parameters if parameter.default is parameter.empty] == ["client"]:
                 operation = found.name.rpartition(".")[2]
-                status = 404 if operation == "maintenance_show" else 200  # none has been started
+                status = 404 if operation in {"maintenance_show", "snapshot_policy_show"} else 200  # there is none
                 assert module.sync_detailed(client=client).status_code == status, operation
                 print(operation)
 
