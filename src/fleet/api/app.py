@@ -80,6 +80,7 @@ from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.images.mirror import Mirror
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
+from fleet.services.monitoring.status.guest_backups import GuestBackupsReader
 from fleet.services.monitoring.status.report import StatusReader
 from fleet.telemetry import get_logger
 
@@ -156,6 +157,7 @@ def create_app(
     )
     app.state.certificate_expiry = certificate.expiry if certificate else lambda: None
     app.state.status_reader = StatusReader(context, app.state.certificate_expiry)
+    app.state.guest_backups_reader = GuestBackupsReader(context)
     app.state.explain_throttle = CpuThrottle()
     app.state.whole_list_throttle = CpuThrottle("whole lists")
     app.state.group_throttle = CpuThrottle("groups that were refused", threads=2, counts_only_refusals=True)

@@ -15,8 +15,8 @@ from fleet.api.schemas import ResponseModel
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing, of_servers
 from fleet.services.monitoring import attention
-from fleet.services.monitoring.status import guest_backups
 from fleet.services.monitoring.status.check import Subject
+from fleet.services.monitoring.status.guest_backups import GuestBackupsReader
 from fleet.services.monitoring.status.report import StatusReader
 
 router = make_router("nodes", "/status")
@@ -59,10 +59,11 @@ class StatusAnswer(ResponseModel):
 @reads_only
 async def show_status(request: Request, ctx: ContextDep, caller: AdminDep) -> StatusAnswer:
     """Show the conditions, and whether the fleet would recover by itself from the loss of any one host."""
-    return await run_sync(_answer, ctx, request.app.state.status_reader, limiter=_reports)
+    state = request.app.state
+    return await run_sync(_answer, ctx, state.status_reader, state.guest_backups_reader, limiter=_reports)
 
 
-def _answer(ctx: Context, reader: StatusReader) -> StatusAnswer:
+def _answer(ctx: Context, reader: StatusReader, guest_backups: GuestBackupsReader) -> StatusAnswer:
     status = reader.read()
     stalls = of_servers.stalls(status.database_states)
     conditions = listing.current(ctx.database, status.troubles, is_admin=True, unstored=stalls)
@@ -72,5 +73,5 @@ def _answer(ctx: Context, reader: StatusReader) -> StatusAnswer:
         conditions=conditions,
         unknown=troubles.unknown,
         expiring=troubles.expiring,
-        guests=guest_backups.read(ctx.database),
+        guests=guest_backups.read(),
     )

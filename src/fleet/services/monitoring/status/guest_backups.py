@@ -1,12 +1,16 @@
 """The line of the status about the guests' snapshots. It is no check: a fleet may save its guests in another way."""
 
+import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import coverage
 from fleet.model.snapshot_coverage import Coverage
+from fleet.services.base.context import Context
+from fleet.services.fencing.recovery_forecast import pause_after
 
+SMALL_FLEET_GUESTS: Final = 500  # counting reads the row of each guest
 _SHORTFALLS: Final = {
     Coverage.UNCOVERED: "uncovered",
     Coverage.OVERDUE: "overdue",
@@ -23,8 +27,24 @@ class GuestBackups:
     covered: int
 
 
-def read(db: Database) -> GuestBackups:
-    counts = coverage.counts(db)
+class GuestBackupsReader:
+    """Keep one for each process, and call it from one thread at a time: it remembers the counts of a large fleet."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._counts: Mapping[Coverage, int] = {}
+        self._counts_due = -math.inf
+
+    def read(self) -> GuestBackups:
+        began = self._ctx.elapsed()
+        if began >= self._counts_due:
+            self._counts = coverage.counts(self._ctx.database)
+            if sum(self._counts.values()) > SMALL_FLEET_GUESTS:
+                self._counts_due = began + pause_after(self._ctx.elapsed() - began)
+        return _summarised(self._counts)
+
+
+def _summarised(counts: Mapping[Coverage, int]) -> GuestBackups:
     total = sum(counts.values()) - counts[Coverage.NO_DISK]
     parts = [f"{counts[Coverage.COVERED]} of {total} saved on schedule"]
     parts += [f"{counts[state]} {words}" for state, words in _SHORTFALLS.items() if counts[state]]
