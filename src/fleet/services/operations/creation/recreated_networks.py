@@ -93,12 +93,20 @@ class RecreatedNetworks:
         if mac and not addresses.is_free(db, Address(EVERY_NETWORK, mac)):
             self.not_restored.append(f"the MAC address {mac}: another instance has it")
             mac = None
-        taken = [one for one in named.addresses if not addresses.is_free(db, Address(name, without_prefix(one)))]
-        self.not_restored += [f"the address {one} on network {name}: another instance has it" for one in taken]
-        kept = [one for one in named.addresses if one not in taken]
-        # The gateway may have been reachable only from the lost address.
-        touched = set(map(version_of, taken))
-        gateways = [one for one in named.gateways if version_of(one) not in touched or _has_in_subnet(kept, one)]
+        kept = []
+        lost_versions = set()
+        for address in named.addresses:
+            if addresses.is_free(db, Address(name, without_prefix(address))):
+                kept.append(address)
+            else:
+                lost_versions.add(version_of(address))
+                self.not_restored.append(f"the address {address} on network {name}: another instance has it")
+        # A gateway may have been reachable only from a lost address.
+        gateways = [
+            gateway
+            for gateway in named.gateways
+            if version_of(gateway) not in lost_versions or _has_in_subnet(kept, gateway)
+        ]
         return named.model_copy(update={"mac": mac, "addresses": kept, "gateways": gateways})
 
     def _settings(self, name: str, saved: InterfaceSettings | None, named: FixedAddresses) -> InterfaceSettings:

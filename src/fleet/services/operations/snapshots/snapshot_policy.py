@@ -1,11 +1,11 @@
 """Gives the instances the schedules that their policies ask for. The leading reconciler runs this.
 
-| an instance                                              | its earlier snapshots      |
-|----------------------------------------------------------|----------------------------|
-| stays under its policy, whose values change              | rotate by the new `keep`   |
-| passes to a policy or a schedule that keeps no fewer     | likewise                   |
-| passes to a policy or a schedule that keeps fewer        | leave the rotation         |
-| loses its policy, or gets one after a time without any   | leave the rotation         |
+| an instance                                                     | its earlier snapshots    |
+|-----------------------------------------------------------------|--------------------------|
+| stays under its policy, whose values change                     | rotate by the new `keep` |
+| passes from a policy to a policy or schedule that keeps as many | likewise                 |
+| passes from a policy to a policy or schedule that keeps fewer   | leave the rotation       |
+| loses its policy, or gets a policy after a time without any     | leave the rotation       |
 """
 
 from collections.abc import Collection
