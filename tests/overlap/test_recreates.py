@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.model.errors import Conflict
+from fleet.services.tasks import steps
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do
 from tests.overlap.settling import settle, settle_and_check
@@ -49,3 +50,26 @@ def test_ledger_that_has_lost_a_recreate_allows_no_second(world):
     with pytest.raises(Conflict, match="still exists"):
         do(world, "recreate c a")
     assert set(settle_and_check(world)) == {"b"}
+
+
+def test_original_that_a_restored_ledger_has_is_not_revived_beside_its_successor(world):
+    do(world, f"back_up; {DELETED}; recreate b a")
+    settle(world)
+    do(world, "restore_ledger; rebuild_ledger")
+    settle(world)
+
+    do(world, "restore_guests")
+
+    assert settle_and_check(world)["a"].startswith("error")
+
+
+def test_original_that_a_restored_ledger_has_is_not_evacuated_beside_its_successor(world):
+    do(world, f"back_up; {DELETED}; cordon n1; recreate b a")
+    settle(world)
+    do(world, "power_off n1; restore_ledger; rebuild_ledger")
+
+    do(world, "evacuate n1 restore; lead; lead")
+
+    assert [row["name"] for row in world.operations("pending", "running")] == []
+    (task,) = world.running_tasks()
+    assert "was recreated as" in steps.get(world.ctx, task["id"]).moves[0].why

@@ -27,6 +27,11 @@ from fleet.names import qualified
 
 _COLUMNS = f"SELECT i.uuid, i.namespace, i.name, i.state, {is_gone('i.uuid')} AS is_gone FROM instances i"
 BEARERS = Sql(f"{_COLUMNS} WHERE i.uuid = :identity UNION ALL {_COLUMNS} WHERE i.identity_uuid = :identity")
+SUCCESSOR = Sql("""
+    SELECT later.namespace, later.name FROM instances i
+    JOIN instances later ON later.identity_uuid = COALESCE(i.identity_uuid, i.uuid) AND later.state <> 'deleted'
+    WHERE i.uuid = :uuid AND (i.identity_uuid IS NULL OR later.created_at > i.created_at) LIMIT 1
+""")
 
 
 def require_complete_ledger(db: Database) -> None:
@@ -48,7 +53,9 @@ def require_free(source: Source, identity_uuid: str, last_uuid: str | None = Non
             instance = f"{qualified(row['namespace'], row['name'])} ({row['uuid']})"
             raise Conflict(_problem(instance, row["state"]), state="original_exists", instance_uuid=row["uuid"])
     known = {identity_uuid, last_uuid, *(row["uuid"] for row in bearers)}
-    for uuid in old_copies.reported(source) & known:
+    strays = old_copies.reported(source) & known
+    if strays:
+        uuid = min(strays)
         problem = f"a node still has the domain of the deleted instance {uuid}"
         remedy = "the admin finds it with `fleet ctl audit-domains`"
         raise Conflict(f"{problem}; {remedy}", state="original_exists", instance_uuid=uuid)
@@ -59,6 +66,12 @@ def reserve(conn: Connection, new: NewInstance) -> None:
     assert new.request.identity is not None
     namespaces.TOUCH.run(conn, name=new.namespace)
     require_free(conn, new.request.identity.uuid)
+
+
+def successor(source: Source, uuid: str) -> str | None:
+    """Return the name of the instance that is this machine now. Only a ledger that has lost a delete has both."""
+    row = SUCCESSOR.first(source, uuid=uuid)
+    return None if row is None else qualified(row["namespace"], row["name"])
 
 
 def _problem(instance: str, state: str) -> str:

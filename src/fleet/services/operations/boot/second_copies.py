@@ -3,6 +3,7 @@
 | finding                                    | a start, a create or an evacuation | other work that boots the guest |
 |--------------------------------------------|------------------------------------|---------------------------------|
 | another node has a rival                   | fails                              | fails                           |
+| the guest was deleted and recreated        | fails                              | fails                           |
 | another node has not answered              | waits                              | fails                           |
 | the reconciler has not seen the load yet   | waits                              | fails                           |
 
@@ -18,8 +19,9 @@ from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.surveys import SurveyState
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
+from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.lifecycle import OperationState
+from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.waits import WAITS_FOR_SURVEY, DiskWait
 from fleet.services.operations.engine.held_operation import HeldOperation
@@ -36,6 +38,10 @@ class Objection(NamedTuple):
 def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
     if loading.read(db).was_loaded:
         return Objection(NOT_ASKED, is_final=False)
+    lacks_guest = instance.state in {InstanceState.LOST, InstanceState.ERROR}
+    if lacks_guest and (successor := identities.successor(db, instance.uuid)):
+        problem = f"the guest was recreated as instance {successor}, and must not run twice"
+        return Objection(f"{problem}; run `fleet instance delete {instance.uuid}`", is_final=True)
     if not surveys.is_unconfirmed(db, instance.uuid):
         return None
     others = [node for node in surveys.unfinished(db) if node.node_id != instance.node_id]
