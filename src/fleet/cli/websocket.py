@@ -10,6 +10,7 @@ from typing import Final
 from websockets.exceptions import InvalidStatus, WebSocketException
 from websockets.sync.client import ClientConnection, connect
 
+from fleet.cli.duplex_tls import DuplexTlsSocket
 from fleet.cli.outcome import Unexpected
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
@@ -26,11 +27,14 @@ def open_websocket(cli: CliContext, path: str) -> ClientConnection:
     logging.getLogger("websockets").addHandler(logging.NullHandler())  # else a lost connection prints a traceback
     url = cli.api.url
     scheme, _, address = url.partition("://")
-    uses_tls = scheme.lower() == "https"
+    tls = None
+    if scheme.lower() == "https":
+        tls = ssl.create_default_context(cafile=cli.api.ca_file)
+        tls.sslsocket_class = DuplexTlsSocket
     try:
         return connect(
-            f"{'wss' if uses_tls else 'ws'}://{address}{path}",
-            ssl=ssl.create_default_context(cafile=cli.api.ca_file) if uses_tls else None,
+            f"{'wss' if tls else 'ws'}://{address}{path}",
+            ssl=tls,
             additional_headers={"Authorization": f"Bearer {cli.api.token()}"},
             proxy=None,  # as for all other requests
             compression=None,
