@@ -29,6 +29,26 @@
   changed_when: true
   failed_when: false
 
+- name: Wait until fleet has tried to put those nodes on Ceph's blocklist
+  ansible.builtin.command:
+    argv: "{{ sf_fleet + ['--json', 'node', 'blocks'] }}"
+  register: sf_rebuild_blocks
+  changed_when: false
+  until: >-
+    sf_rebuild_blocks.rc == 0 and (sf_rebuild_blocks.stdout | from_json)['items'] | selectattr('state', 'eq', 'pending')
+    | rejectattr('reason') | list == []
+  retries: 60
+  delay: 3
+
+# As when a new host has the address, or Ceph is new. The guests would wait for good, although the old hosts are off.
+- name: Give up the blocks that cannot be made
+  ansible.builtin.command:
+    argv: "{{ sf_fleet + ['node', 'unblock', item, '--fenced'] }}"
+  loop: >-
+    {{ (sf_rebuild_blocks.stdout | from_json)['items'] | selectattr('removed') | selectattr('state', 'eq', 'pending')
+    | map(attribute='name') }}
+  changed_when: true
+
 - name: Bring the guests back from their snapshots, which can take hours
   ansible.builtin.command:
     argv: "{{ sf_fleet + ['ctl', 'restore-guests', '--yes'] }}"
