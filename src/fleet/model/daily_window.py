@@ -10,15 +10,13 @@
 
 import re
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta
-from functools import cache
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final, NamedTuple, Self
-from zoneinfo import ZoneInfo, available_timezones
 
 from fleet.model.input_errors import shown
-from fleet.model.spelling import suggestion
 
 DAY: Final = timedelta(days=1)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SYNTAX: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]|24(?=:00)):([0-5]\d)", re.ASCII)
 
 
@@ -32,10 +30,10 @@ class Opening(NamedTuple):
 class DailyWindow:
     start: timedelta  # after midnight
     end: timedelta  # after the same midnight, so more than a day if the window crosses the next
-    zone: ZoneInfo
+    zone: tzinfo
 
     @classmethod
-    def parse(cls, text: str, zone: str = "UTC") -> Self:
+    def parse(cls, text: str, zone: tzinfo = UTC) -> Self:
         match = _SYNTAX.fullmatch(text)
         if match is None:
             raise ValueError(f"{shown(text)} is not a window; write for example 01:00-05:00 or 22:30-04:00")
@@ -43,7 +41,7 @@ class DailyWindow:
         end = timedelta(hours=int(match[3]), minutes=int(match[4]))
         if start == end:
             raise ValueError(f"{text} is empty: it ends when it begins")
-        return cls(start, end if end > start else end + DAY, ZoneInfo(zone))
+        return cls(start, end if end > start else end + DAY, zone)
 
     def on(self, day: date) -> Opening:
         midnight = datetime.combine(day, time(), self.zone)
@@ -55,7 +53,8 @@ class DailyWindow:
 
     def first_from(self, at_us: int) -> Opening:
         """Return the opening that includes this moment, or else the next."""
-        today = datetime.fromtimestamp(at_us // 1_000_000, self.zone).date()
+        moment = _EPOCH + timedelta(microseconds=at_us)
+        today = moment.astimezone(self.zone).date()
         openings = (self.on(today + days * DAY) for days in range(-1, 3))
         return next(opening for opening in openings if at_us < opening.closes_at_us)
 
@@ -66,15 +65,3 @@ class DailyWindow:
 
     def is_open(self, at_us: int) -> bool:
         return self.first_from(at_us).opens_at_us <= at_us
-
-
-def checked_zone(name: str) -> str:
-    if name not in _zones():
-        hint = suggestion(name, _zones(), 0.8) or "; write for example Europe/Berlin or UTC"
-        raise ValueError(f"{shown(name)} is not a known time zone{hint}")
-    return name
-
-
-@cache
-def _zones() -> frozenset[str]:
-    return frozenset(available_timezones() - {"localtime"})  # that one can differ between the control hosts

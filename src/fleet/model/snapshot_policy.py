@@ -1,6 +1,7 @@
 """A snapshot policy: the schedule of all instances of a namespace, or of the cluster, that have none of their own."""
 
 from dataclasses import dataclass
+from datetime import UTC, tzinfo
 from typing import Final, NamedTuple
 
 from fleet.model.daily_window import DAY, DailyWindow
@@ -25,7 +26,7 @@ class SnapshotPolicy:
     every_seconds: int = 0
     keep: int = KEEP_DEFAULT
     window: str = ""  # empty: at any time
-    zone: str = "UTC"
+    zone: tzinfo = UTC  # `str` gives its name
 
     @property
     def namespace(self) -> str | None:

@@ -383,7 +383,8 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
 
 
 def test_only_clock_sql_uses_calendar_or_time_zone() -> None:
-    sources = [path for path in SOURCES.rglob("*.py") if path.name != "seed_dates.py"]  # it overrides pycdlib's zone
+    against_host_zone = {"seed_dates.py", "time_zones.py"}  # they name it only to keep it out
+    sources = [path for path in SOURCES.rglob("*.py") if path.name not in against_host_zone]
     found = found_in(sources, ZONED)
 
     assert {line.split(":")[0] for line in found} == {"ledger/db/statements.py"}, found

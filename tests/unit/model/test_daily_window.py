@@ -1,10 +1,11 @@
 """Windows of local time, across midnight and changes of summer time."""
 
 from datetime import date, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
-from fleet.model.daily_window import DailyWindow, checked_zone
+from fleet.model.daily_window import DailyWindow
 from fleet.model.timestamps import format_minute
 
 SPRING = date(2027, 3, 28)  # Berlin skips 02:00-03:00
@@ -29,7 +30,7 @@ def us(text: str) -> int:
     ],
 )
 def test_window_follows_the_wall_clock(text: str, day: date, opens: str, closes: str) -> None:
-    opening = DailyWindow.parse(text, "Europe/Berlin").on(day)
+    opening = DailyWindow.parse(text, ZoneInfo("Europe/Berlin")).on(day)
 
     assert format_minute(opening.opens_at_us) == format_minute(us(opens))
     assert format_minute(opening.closes_at_us) == format_minute(us(closes))
@@ -51,14 +52,3 @@ def test_malformed_window_is_refused(text: str) -> None:
 def test_empty_window_is_refused() -> None:
     with pytest.raises(ValueError, match="is empty"):
         DailyWindow.parse("1:00-01:00")
-
-
-@pytest.mark.parametrize("name", ["", "Mars/Olympus", "Europe", "localtime"])
-def test_unknown_zone_is_refused(name: str) -> None:
-    with pytest.raises(ValueError, match="not a known time zone"):
-        checked_zone(name)
-
-
-def test_misspelt_zone_gets_a_suggestion() -> None:
-    with pytest.raises(ValueError, match="Europe/Berlin"):
-        checked_zone("Europe/Berln")

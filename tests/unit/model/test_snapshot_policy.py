@@ -1,6 +1,7 @@
 """When a policy takes an instance's next snapshot."""
 
 from datetime import datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -17,7 +18,9 @@ def us(text: str) -> int:
 
 
 def policy(hours: int) -> SnapshotPolicy:
-    return SnapshotPolicy(scope=CLUSTER, every_seconds=hours * HOUR, window="01:00-05:00", zone="Europe/Berlin")
+    return SnapshotPolicy(
+        scope=CLUSTER, every_seconds=hours * HOUR, window="01:00-05:00", zone=ZoneInfo("Europe/Berlin")
+    )
 
 
 @pytest.mark.parametrize(

@@ -12,10 +12,11 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.api.time_zones import checked_zone
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
 from fleet.model.body_problems import StrictModel
-from fleet.model.daily_window import DailyWindow, checked_zone
+from fleet.model.daily_window import DailyWindow
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.errors import NotFound
 from fleet.model.json_schemas import without_defaults
@@ -85,9 +86,11 @@ def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str:
 def _answer(policy: SnapshotPolicy, now: int) -> SnapshotPolicyAnswer:
     window = policy.daily_window
     if window is None:
-        return SnapshotPolicyAnswer.of(policy, opens_at=None, closes_at=None)
+        return SnapshotPolicyAnswer.of(policy, zone=str(policy.zone), opens_at=None, closes_at=None)
     opening = window.first_from(now)
-    return SnapshotPolicyAnswer.of(policy, opens_at=opening.opens_at_us, closes_at=opening.closes_at_us)
+    return SnapshotPolicyAnswer.of(
+        policy, zone=str(policy.zone), opens_at=opening.opens_at_us, closes_at=opening.closes_at_us
+    )
 
 
 def _missing(scope: str, problem: str) -> NotFound:

@@ -19,7 +19,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql, from_row, newest_of_states
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, LEAVE_ROTATION
-from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_POLICY, policy_of
 from fleet.model.snapshot_coverage import Cover
 from fleet.model.snapshot_policy import SnapshotPolicy
 
@@ -142,7 +142,7 @@ def _guest(row: Record) -> Guest:
     return from_row(
         Guest,
         row,
-        policy=from_row(SnapshotPolicy, row) if is_covered else None,
+        policy=policy_of(row) if is_covered else None,
         schedule=schedule,
         own_every_seconds=int(row["own_every_seconds"] or 0),
         own_keep=int(row["own_keep"] or 0),

@@ -1,13 +1,14 @@
 """The snapshot policies of the cluster and of namespaces. `policy_schedules.py` applies them to the instances."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Source, Sql, from_row
+from fleet.ledger.db.statements import Record, Source, Sql, from_row
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import NoSuch
@@ -50,18 +51,24 @@ END_ROTATIONS = Sql("""
 DELETE_SCHEDULES = Sql("DELETE FROM snapshot_schedules WHERE policy = :scope")
 
 
+def policy_of(row: Record) -> SnapshotPolicy:
+    """The row has `COLUMNS`."""
+    return from_row(SnapshotPolicy, row, zone=ZoneInfo(row["zone"]))
+
+
 def get(source: Source, scope: str) -> SnapshotPolicy | None:
-    return next(iter(GET.load(SnapshotPolicy, source, scope=scope)), None)
+    row = GET.first(source, scope=scope)
+    return None if row is None else policy_of(row)
 
 
 def listing(db: Database, namespace: str | None, limit: int, after: str = "") -> list[SnapshotPolicy]:
     """The cluster's policy comes first. `namespace` None lists those of all namespaces."""
-    return LIST.load(SnapshotPolicy, db, namespace=namespace, limit=limit, after=after)
+    return [policy_of(row) for row in LIST.all(db, namespace=namespace, limit=limit, after=after)]
 
 
 def of_instance(source: Source, uuid: str) -> SnapshotPolicy | None:
     row = OF_INSTANCE.first(source, uuid=uuid)
-    return None if row is None else from_row(SnapshotPolicy, row)
+    return None if row is None else policy_of(row)
 
 
 def change(db: Database, scope: str, changes: Mapping[str, Any], *, by: str) -> SnapshotPolicy:
@@ -71,9 +78,10 @@ def change(db: Database, scope: str, changes: Mapping[str, Any], *, by: str) -> 
         _lock(conn, scope)
         before = get(conn, scope)
         after = replace(before or SnapshotPolicy(scope=scope), **changes)
+        after = replace(after, zone=ZoneInfo(str(after.zone)))  # a change gives its name
         after.check()
         if after != before:
-            WRITE.run(conn, asdict(after))
+            WRITE.run(conn, _values(after), scope=scope)
             _record(conn, scope, SET, {"before": before and _values(before), "after": _values(after)}, by)
         return after
 
@@ -102,7 +110,12 @@ def _lock(conn: Connection, scope: str) -> None:
 
 
 def _values(policy: SnapshotPolicy) -> dict[str, Any]:
-    return {name: value for name, value in asdict(policy).items() if name != "scope"}
+    return {
+        "every_seconds": policy.every_seconds,
+        "keep": policy.keep,
+        "window": policy.window,
+        "zone": str(policy.zone),
+    }
 
 
 def _record(conn: Connection, scope: str, message: str, payload: Mapping[str, Any], by: str) -> None:
