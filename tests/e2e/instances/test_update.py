@@ -34,7 +34,8 @@ def test_owner_reads_the_whole_request_and_changes_it(owner, admin, node):
     path = owner.post("/instances", body | {"user_data": "#!secret", "unique_name": True}).headers["Location"]
     shown = owner.get(path).json()
     assert {name: shown[name] for name in body} == body
-    assert InstanceRequest.model_fields.keys() - shown.keys() == {"user_data", "make_room", "unique_name"}
+    unshown = InstanceRequest.model_fields.keys() - shown.keys()
+    assert unshown == {"user_data", "make_room", "unique_name", "identity"}  # only fleet sets the last
     assert shown["user_data_sha256"] == hashlib.sha256(b"#!secret").hexdigest()
     assert_problem(owner.post("/instances", body | {"unique_name": True}), 409, "name_taken")
 

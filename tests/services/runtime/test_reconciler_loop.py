@@ -273,6 +273,7 @@ def test_first_turn_stores_what_the_views_read(
         Subject.BMC_ONLY,
         Subject.CERTIFICATES,
         Subject.BACKUP,
+        Subject.OFFSITE,
         Subject.RECOVERY_OBSTACLES,
         Subject.USAGE_RETENTION,
         Subject.STAMP,
