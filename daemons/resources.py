@@ -25,6 +25,7 @@ from fleet.agent.drivers import (
 )
 from fleet.agent.panic_watch import PanicWatch
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
+from fleet.agent.scratch_watch import ScratchWatch
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths
 from fleet.ledger.db.database import Database
@@ -50,6 +51,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     measurer: Measurer = daemon.prepared
     if isinstance(measurer, RealNode) and measurer.is_hypervisor and not daemon.once:  # these need no control plane
         Thread(target=PanicWatch(measurer.hypervisor).run, args=(daemon.stop,), name="panics", daemon=True).start()
+        Thread(target=ScratchWatch(measurer.hypervisor).run, args=(daemon.stop,), name="scratch", daemon=True).start()
         if lockless_pools(settings):
             arrivals = ArrivalWatch(measurer.hypervisor)
             Thread(target=arrivals.run, args=(daemon.stop,), name="arrivals", daemon=True).start()

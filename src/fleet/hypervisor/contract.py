@@ -490,6 +490,14 @@ class Hypervisor(Protocol):
         """Download the image, so that `create` and `receive` need not wait. Others who need it share the download."""
         return
 
+    def served_domains(self) -> set[str]:
+        """Return the uuids of the domains that may have a `copy_out`, of any process. This asks no pool or guest."""
+        return set()
+
+    def end_copy_without_room(self, uuid: str) -> bool:
+        """End such a copy if its scratch space runs out, and let the guest continue. Return whether it did."""
+        return False
+
     def thaw_guests(self) -> None:
         """Do `discard_copy` for every copy that a killed worker has left. A worker calls it before it takes work."""
         return

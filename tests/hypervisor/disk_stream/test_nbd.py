@@ -61,8 +61,14 @@ def test_a_missing_server_is_an_error(socket_path):
 
 
 def test_the_caller_is_asked_while_the_server_hangs_and_its_death_is_an_error(server, socket_path):
-    with NbdClient(socket_path, "vda", waiting=server.kill) as client:
+    def kill_if_stopped() -> None:
+        if is_stopped:  # a slow handshake calls this too
+            server.kill()
+
+    is_stopped = False
+    with NbdClient(socket_path, "vda", waiting=kill_if_stopped) as client:
         server.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, server.pid, os.WSTOPPED)
+        is_stopped = True
         with pytest.raises(NbdError):
             client.read_into(0, memoryview(bytearray(512)))

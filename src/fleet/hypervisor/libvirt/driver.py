@@ -564,6 +564,12 @@ class LibvirtHypervisor(Hypervisor):
     def discard_copy(self, uuid: str) -> None:
         self._copies.discard_copy(uuid)
 
+    def served_domains(self) -> set[str]:
+        return self._copies.served_domains()
+
+    def end_copy_without_room(self, uuid: str) -> bool:
+        return self._copies.end_copy_without_room(uuid)
+
     def thaw_guests(self) -> None:
         self._copies.thaw_guests()
         self._moves.settle_all()

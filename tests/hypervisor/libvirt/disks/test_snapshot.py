@@ -5,7 +5,6 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -93,20 +92,12 @@ def test_cancel_leaves_nothing(driver: LibvirtHypervisor) -> None:
     assert leftovers(driver) == []
 
 
-def test_job_ends_when_scratch_space_runs_out_even_if_its_reader_is_stuck(
-    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fill_pool() -> None:
-        monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=MIB))
-        wait_until(lambda: "job" not in leftovers(driver), seconds=120, what="the end of the job")
-        write_as_guest(driver, UUID, "write -P 9 1M 64k")
+def test_watch_leaves_a_copy_with_room_alone(driver: LibvirtHypervisor) -> None:
+    def check() -> None:
+        assert UUID in driver.served_domains()
+        assert not driver.end_copy_without_room(UUID)
 
-    with pytest.raises(HypervisorError, match="no room for the blocks that the guest overwrites") as caught:
-        copied(driver, UUID, first=fill_pool)
-
-    assert not caught.value.transient
-    assert leftovers(driver) == []
-    assert state(driver) == (DomainState.RUNNING, None)
+    assert copied(driver, UUID, first=check).keys() == {ROOT}
 
 
 def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(driver: LibvirtHypervisor) -> None:

@@ -12,7 +12,7 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
 from fleet.hypervisor.libvirt.disks.restore import DiskInstall
-from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, discard_all, remove_stale_sockets
+from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, discard_all, remove_stale_sockets, uuids_with_socket
 from fleet.hypervisor.libvirt.guest.pause import end_all_pauses
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.size_reader import SizeReader
@@ -63,6 +63,12 @@ class GuestCopies:
     def discard_copy(self, uuid: str) -> None:
         self._export(uuid).discard()
         self.access.finish_own_restore(uuid)
+
+    def served_domains(self) -> set[str]:
+        return uuids_with_socket(self.sockets)
+
+    def end_copy_without_room(self, uuid: str) -> bool:
+        return self._export(uuid).end_if_out_of_room(self.images.reservation_bytes)
 
     def thaw_guests(self) -> None:
         end_all_pauses(self.link)

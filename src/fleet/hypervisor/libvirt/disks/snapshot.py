@@ -8,6 +8,9 @@ A backup job of libvirt makes QEMU serve the disks of one moment on a socket, fr
 | start a reader for disks not in use | its socket; the reader too, if libvirtd restarted | removes both |
 | freeze, begin the job, thaw | a frozen guest | thaws it, first |
 | read | the job, which blocks migrations and fills its scratch files | aborts it |
+
+QEMU pauses a guest if its scratch file has no room. So the worker ends the job before a pool is full. `sf-resources`
+does the same a little later, for a worker that is dead or frozen (`agent/scratch_watch.py`).
 """
 
 import errno
@@ -28,12 +31,13 @@ from fleet.hypervisor.contract import DiskCopyOut
 from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
+from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.progress import Cancelled
-from fleet.storage.files import require_room
+from fleet.storage.files import free_bytes, require_room
 from fleet.storage.transit import TransitFolders
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
@@ -107,6 +111,14 @@ class DiskExport:
     def discard(self) -> None:
         self.thaw()
         self.remove_job_and_files()
+
+    def end_if_out_of_room(self, reserved_bytes: int) -> bool:
+        """Return whether a job was ended. Its files stay for `discard`, and a worker that runs comes first."""
+        folders = self.link.call(self._scratch_folders)
+        if all(free_bytes(folder) - reserved_bytes >= HEADROOM_BYTES // 2 for folder in folders):
+            return False
+        self._give_up_scratch_space()
+        return True
 
     def thaw(self) -> None:
         self._freeze.thaw()
@@ -197,7 +209,7 @@ class DiskExport:
                 shortages.append(shortage)
             while not has_ended.is_set():
                 with logged_errors(_log, "snapshot.not_aborted", instance_id=self.uuid):
-                    self._end_job()
+                    self._give_up_scratch_space()
                     return
                 has_ended.wait(1)
 
@@ -241,6 +253,19 @@ class DiskExport:
             raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True) from failure
         raise refused(problem) from failure
 
+    def _give_up_scratch_space(self) -> None:
+        """libvirt deletes the scratch files with their job. A fast guest may have filled the pool already."""
+        self._end_job()
+        full_pool.resume_after_scratch(self.link, self.uuid)
+
+    def _scratch_folders(self, connection: Any) -> set[Path]:
+        """Return those of the guest's job. A reader writes nothing."""
+        for domain in self._active_domains(connection):
+            job = None if domain.name().startswith(READER_PREFIX) else self._job_of(domain)
+            if job is not None:
+                return {Path(scratch.attrib["file"]).parent for scratch in job.iterfind("disks/disk/scratch")}
+        return set()
+
     def _end_job(self) -> None:
         def end(connection: Any) -> bool:
             """Return whether there was no job any more."""
@@ -265,16 +290,19 @@ class DiskExport:
         return [domain for domain in active if domain.UUIDString() == self.uuid or domain.name() == self._reader_name]
 
     def _has_job(self, domain: Any) -> bool:
+        return self._job_of(domain) is not None
+
+    def _job_of(self, domain: Any) -> ET.Element | None:
         """The backup of another program does not count."""
         lib = self.link.libvirt
         try:
             backup = ET.fromstring(domain.backupGetXMLDesc())  # noqa: S314 - libvirt wrote it
         except lib.libvirtError as error:
             if error.get_error_code() in {lib.VIR_ERR_NO_DOMAIN_BACKUP, lib.VIR_ERR_NO_DOMAIN}:
-                return False
+                return None
             raise
         socket = str(self._socket_of(domain.UUIDString()))
-        return any(server.get("socket") == socket for server in backup.iterfind("server"))
+        return backup if any(server.get("socket") == socket for server in backup.iterfind("server")) else None
 
     def _socket_of(self, uuid: str) -> Path:
         """It has the name of the domain's AppArmor profile, so that one rule gives each QEMU only its own socket."""
@@ -305,7 +333,11 @@ def remove_stale_sockets(link: LibvirtConnection, sockets: Path) -> None:
         return {domain.UUIDString() for domain in active}
 
     in_use = link.call(active_uuids)
-    for socket in sockets.glob(f"{SOCKET_PREFIX}????????-????-????-????-????????????"):
-        if socket.name.removeprefix(SOCKET_PREFIX) not in in_use:
-            with suppress(OSError):
-                socket.unlink()
+    for uuid in uuids_with_socket(sockets) - in_use:
+        with suppress(OSError):
+            (sockets / (SOCKET_PREFIX + uuid)).unlink()
+
+
+def uuids_with_socket(sockets: Path) -> set[str]:
+    found = sockets.glob(f"{SOCKET_PREFIX}????????-????-????-????-????????????")
+    return {socket.name.removeprefix(SOCKET_PREFIX) for socket in found}

@@ -1,5 +1,6 @@
 """A guest that QEMU has paused because a write found no room. QEMU repeats that write when the guest continues."""
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -30,10 +31,19 @@ def has_room_again(link: LibvirtConnection, uuid: str, limit: TimeLimit) -> bool
 
 
 def resume(link: LibvirtConnection, uuid: str) -> None:
+    _resume_if(link, uuid, has_paused)
+
+
+def resume_after_scratch(link: LibvirtConnection, uuid: str) -> None:
+    """The write that found no room was to a snapshot's scratch file, which a network disk has too."""
+    _resume_if(link, uuid, _lacks_room)
+
+
+def _resume_if(link: LibvirtConnection, uuid: str, is_wanted: Callable[[Any, Any], bool]) -> None:
     lib = link.libvirt
 
     def resume_undisturbed(domain: Any) -> None:
-        if not has_paused(lib, domain) or arrival.is_held(lib, domain):
+        if not is_wanted(lib, domain) or arrival.is_held(lib, domain):
             return
         # A migration, a fork or a move of a disk that has found the guest paused relies on that.
         if domain.jobInfo()[0] == lib.VIR_DOMAIN_JOB_NONE and not mirrors_of(domain):
@@ -48,15 +58,22 @@ def has_paused(lib: Any, domain: Any) -> bool:
     return bool(_full_folders(lib, domain))
 
 
+def _lacks_room(lib: Any, domain: Any) -> bool:
+    """Whether the guest is paused, and a lack of room is the only cause."""
+    if tuple(domain.state()) != (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_IOERROR):
+        return False
+    return set(domain.diskErrors().values()) == {lib.VIR_DOMAIN_DISK_ERROR_NO_SPACE}
+
+
 def _full_folders(lib: Any, domain: Any) -> list[Path]:
     """Empty: the guest is not paused, or a full file system is not the only cause."""
-    if tuple(domain.state()) != (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_IOERROR):
+    if not _lacks_room(lib, domain):
         return []
     live = live_tree(domain)
     folders = []
-    for target, error in domain.diskErrors().items():
+    for target in domain.diskErrors():
         source = live.find(f"devices/disk/target[@dev='{target}']/../source[@file]")
-        if error != lib.VIR_DOMAIN_DISK_ERROR_NO_SPACE or source is None:
+        if source is None:
             return []
         folders.append(Path(source.attrib["file"]).parent)
     return folders
