@@ -10,6 +10,7 @@ from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
 
 LOOK_SECONDS: Final = 1.0
+IDLE_LOOK_SECONDS: Final = 5.0  # while there is no copy
 
 _log = get_logger(__name__)
 
@@ -22,7 +23,7 @@ class ScratchWatch:
         self._checks: dict[str, Future[None]] = {}  # by the domain's uuid
 
     def run(self, stop: Event) -> None:
-        while not stop.wait(LOOK_SECONDS):
+        while not stop.wait(LOOK_SECONDS if self._checks else IDLE_LOOK_SECONDS):
             with logged_errors(_log, "guests.unknown", "guests.broke"):
                 self.look()
 

@@ -58,6 +58,7 @@ def test_copy_is_checked_without_the_api_although_the_pool_of_another_hangs(monk
     daemon = Mock(prepared=Mock(RealNode, hypervisor=driver, is_hypervisor=True), once=False, stop=stop)
     daemon.wait_for.side_effect = wait_in_vain
     monkeypatch.setattr(scratch_watch, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(scratch_watch, "IDLE_LOOK_SECONDS", 0.01)
     monkeypatch.setattr(resources, "NodeApiClient", Mock())
 
     resources.serve(Mock(database_url="", node_storage_pools={}), daemon)

@@ -91,8 +91,8 @@ def test_guest_runs_on_although_the_worker_is_frozen(driver, libvirt_host, tmp_p
 
     def stay_frozen() -> None:
         wait_until(is_paused, seconds=SECONDS_MAX, what="the full pool")
-        ScratchWatch(open_driver(libvirt_host.uri, tmp_path)).look()
-        wait_until(lambda: not is_paused(), seconds=SECONDS_MAX, what="the end of the pause")
+        watch = ScratchWatch(open_driver(libvirt_host.uri, tmp_path))
+        wait_until(lambda: watch.look() or not is_paused(), seconds=SECONDS_MAX, what="the end of the pause")
         await_write(driver)
 
     monkeypatch.setattr(DiskExport, "_watching", lambda *_: nullcontext())
