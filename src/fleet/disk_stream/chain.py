@@ -104,6 +104,7 @@ def _with_data(reader: Qcow2Reader, index: int, table: Sequence[int]) -> Cluster
 
 class SingleFile:
     def __init__(self, file: StoredFile) -> None:
+        self._file_bytes = file.size_bytes
         self._file = HashingReader(file)
         self._reader = Qcow2Reader(self._file.read)
         self.disk_bytes = self._reader.disk_bytes
@@ -131,7 +132,11 @@ class SingleFile:
         self._file.verify()
 
     def _clusters(self) -> Iterator[Cluster]:
-        for table_number in range(self._reader.table_count):
+        tables_bytes = 0
+        for table_number in filter(self._reader.table_offset, range(self._reader.table_count)):
+            tables_bytes += self._reader.cluster_bytes
+            if tables_bytes > self._file_bytes:  # a small import that repeats a table could cost millions of requests
+                raise DamagedDisk("a file names more tables than fit into it")
             yield from self._reader.clusters_in(table_number)
 
     def _split(self, contents: Iterable[tuple[int, bytes]]) -> Iterator[Block]:

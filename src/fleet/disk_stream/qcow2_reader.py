@@ -73,8 +73,13 @@ class Qcow2Reader:
 
     def table(self, number: int) -> Sequence[int]:
         """Return the words of an L2 table, or none if the file has nothing in that part of the disk."""
+        offset = self.table_offset(number)
+        return self._read_words(offset, self.cluster_bytes // 8) if offset else ()
+
+    def table_offset(self, number: int) -> int:
+        """0: the file has no such table."""
         if number >= self.table_count:
-            return ()
+            return 0
         page_number, position = divmod(number, _L1_PAGE_ENTRIES)
         if page_number != self._l1_page_number:
             first = page_number * _L1_PAGE_ENTRIES
@@ -82,8 +87,7 @@ class Qcow2Reader:
                 self._l1_offset + first * 8, min(_L1_PAGE_ENTRIES, self.table_count - first)
             )
             self._l1_page_number = page_number
-        offset = self._l1_page[position] & _OFFSET_MASK
-        return self._read_words(offset, self.cluster_bytes // 8) if offset else ()
+        return self._l1_page[position] & _OFFSET_MASK
 
     def clusters_in(self, table_number: int) -> Iterator[Cluster]:
         """Yield the clusters of an L2 table that have data."""

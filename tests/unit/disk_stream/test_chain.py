@@ -83,6 +83,15 @@ def test_hostile_file_raises_only_damage() -> None:
             assert disk.count_blocks() == len(list(disk.blocks()))
 
 
+def test_small_file_cannot_repeat_its_table_for_a_large_disk() -> None:
+    content = bytearray(qcow2_of(4096 * GIB, {0: filled(1)}))
+    l1_offset = int.from_bytes(content[40:48])
+    content[l1_offset : l1_offset + BLOCK_BYTES] = content[l1_offset : l1_offset + 8] * (BLOCK_BYTES // 8)
+
+    with pytest.raises(DamagedDisk, match="more tables than fit"):
+        StoredDisk([stored_file(bytes(content))]).open().count_blocks()
+
+
 def test_file_without_sums_is_fetched_once_and_checked_at_its_end() -> None:
     rng = random.Random(84)
     blocks = {index: rng.randbytes(BLOCK_BYTES) for index in range(160)}
