@@ -155,12 +155,10 @@ class Verifier:
         snapshot_checks.end_request(self._db, snapshot)
 
     def _check_own_files(self, snapshot: DiskSnapshot, due_us: int) -> Work:
-        stored = disk_snapshots.stored_of(self._db, snapshot.instance_uuid)
-        if snapshot.uuid in stored:
-            files = [StoredFile(snapshot.uuid, part) for part in stored[snapshot.uuid].contents]
-            yield from self._check_files(stored, files, due_us)
-            # The checks may be older than the row, if a rebuild has added that again.
-            self._db.unit(lambda conn: snapshot_checks.update_verified(conn, stored[snapshot.uuid]))
+        files = [StoredFile(snapshot.uuid, part) for part in snapshot.contents]
+        yield from self._check_files({snapshot.uuid: snapshot}, files, due_us)
+        # The checks may be older than the row, if a rebuild has added that again.
+        self._db.unit(lambda conn: snapshot_checks.update_verified(conn, snapshot))
 
     def _check_files(self, stored: Stored, files: Sequence[StoredFile], since_us: int) -> Work:
         """Check those that have not been read since that moment."""
