@@ -16,6 +16,7 @@ from fleet.model.units import GIB
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.storage.formats.image_file import read_facts
+from tests.servers import wait_until
 from tests.support.api.served import As, Fleet, Served, clean_environment
 from tests.support.ledger.fleet_setup import execute
 from tests.support.programs.forked_daemons import ForkedDaemon
@@ -124,7 +125,7 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
     done("instance delete web --wait")
     assert "still holds 1 snapshot" in refused("namespace delete ci")
     done("snapshot delete first")
-    assert not stored.parent.exists()
+    wait_until(lambda: not stored.parent.exists(), seconds=60, what="the removal")  # the API's tidying may take it over
     assert "no such snapshot: first" in refused("snapshot show first")
     assert fleet("namespace", "delete", "ci").code == 0
 
