@@ -2,6 +2,7 @@
 
 import json
 from contextlib import suppress
+from dataclasses import replace
 
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.networks.interface_changes import HELD
@@ -13,13 +14,15 @@ from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.hardware import Assignment
 from fleet.model.interfaces import interfaces_of
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import POWERED, InstanceState
 from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
 from fleet.model.supply import totals_of
 from fleet.placement.formats.record import decode_decision
+from fleet.services.audit.revival import Outcome
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import has_own_disk
@@ -31,12 +34,14 @@ from tests.overlap.steps.instances import delete, update
 from tests.overlap.steps.nodes import power_on, regain_storage, run, start_worker, transfer
 from tests.overlap.steps.operators import correct_size
 from tests.overlap.steps.reconciler import lead, reconcile, wait
+from tests.overlap.steps.revivals import revive
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
 # Between the rounds. The long ones outlast every back-off and deadline.
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
 WAY_OUT_PAUSES_SECONDS = (0, 6, 20, 6, 70, 6, 70, 6, 6)  # past leases and back-offs, but not the deadlines
+REVIVAL_ROUNDS = 6  # each may find one more snapshot damaged
 NO_WAY_OUT = "a forced stop or a cancel waits for an offline storage"
 POOL_SIZE = """SELECT limit_disk_gb AS size_gb FROM scheduler_node_capacity WHERE node_id = ?1 AND ?2 = 'default'
     UNION ALL SELECT total FROM node_resources WHERE node_id = ?1 AND name = 'pool/' || ?2"""
@@ -62,6 +67,8 @@ def settle_and_check(world: World) -> dict[str, str]:
         if node.is_registered:
             node.sample()
     settle(world)
+    if world.has_only_lost_guests:
+        _check_revivals(world)
     if world.was_restored and choices.registered_nodes(world):
         rebuild_ledger(world)
         settle(world)
@@ -73,6 +80,36 @@ def settle_and_check(world: World) -> dict[str, str]:
         _check_and_delete(world, settled)
     leftovers.check_all_are_listed(world)
     return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
+
+
+def _check_revivals(world: World) -> None:
+    """Without a repair of the ledger, each guest is back or awaits the operator, and the ledger shows it as it is."""
+    for _ in range(REVIVAL_ROUNDS):
+        Verifier(replace(world.ctx, sleep=lambda _seconds: None)).work_off()
+        unfinished = [revival for revival in revive(world) if revival.state is not Outcome.BLOCKED]
+        if not unfinished or not choices.registered_nodes(world):
+            break
+        settle(world)
+    else:
+        raise Violation("a guest does not come back", str(unfinished))
+    for row in world.instances():
+        instance = instances.get(world.db, row["uuid"])
+        if instance.state in POWERED:
+            _check_domain_and_charge(world, instance)
+
+
+def _check_domain_and_charge(world: World, instance) -> None:
+    shown = f"{instance.name} is {instance.shown_state} on {instance.node}"
+    node = world.nodes[instance.node]
+    guest = node.host.guests.get(instance.uuid)
+    if guest is None:
+        raise Violation("an instance has no domain", shown)
+    if guest.is_active == instance.is_off:
+        raise Violation("a state differs from the domain", f"{shown}, but its domain is {guest.state}")
+    if [charge.node_id for charge in of_instance(world.db, instance.uuid)] != [node.node_id]:
+        raise Violation("an instance is not charged on its node", shown)
+    if instance.disk_move or any(node.host.file(instance.uuid, disk) is None for disk in instance.disks):
+        raise Violation("a disk is not where the ledger lists it", shown)
 
 
 def _correct_oversized_disks(world: World) -> None:

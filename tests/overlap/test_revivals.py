@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from fleet.model.errors import Conflict
+from fleet.services.operations.disks.disk_move_requests import assume_current
 from tests.overlap.disks import installed
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
-from tests.overlap.settling import settle_and_check
+from tests.overlap.settling import settle, settle_and_check
+from tests.overlap.steps.revivals import revive
 
 # Instance `a` runs on n1. Its root disk is local, and the pool of both nodes is shared.
 SAVED = """
@@ -125,3 +127,83 @@ def test_guest_of_a_node_that_dies_during_the_revival_starts_elsewhere(world):
 
     assert (instance(world).state, instance(world).node) == ("running", "n2")
     assert_kept(surviving, histories(world, "n2"))
+
+
+@pytest.mark.parametrize(
+    ("disk", "until", "pool", "action"),
+    [
+        ("root", "hypervisor.copying", "default", "restored"),
+        ("root", "hypervisor.pivoted", "bulk", "kept"),
+        ("data", "hypervisor.pivoting", "bulk", "kept"),
+        ("data", "hypervisor.pivoted", "default", "restored"),
+    ],
+)
+def test_guest_that_is_wiped_during_a_disk_move_gets_the_current_copy(world, disk, until, pool, action):
+    do(world, f"move_disk a {disk}; run n1 a.move_disk {until}; reinstall n1")
+    settle(world)
+
+    (planned,) = revive(world, dry_run=True)
+    (revival,) = revive(world)
+    settle(world)
+
+    assert planned.disks[disk] == revival.disks[disk] == action, revival
+    assert {listed.name: listed.pool for listed in instance(world).disks}[disk] == pool
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_operator_decides_on_a_copy_that_may_be_incomplete(world, is_trusted):
+    do(world, "move_disk a root; run n1 a.move_disk hypervisor.copying; back_up; run n1 a.move_disk")
+    do(world, "reinstall n1; restore_ledger")
+    settle(world)
+
+    (blocked,) = revive(world)
+    assert "--assume-current" in blocked.note
+
+    if is_trusted:
+        assume_current(world.ctx, world.uuids["a"], "root", "bulk")
+    (revival,) = revive(world, rebuild=not is_trusted)
+
+    assert revival.disks["root"] == ("kept" if is_trusted else "restored")
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+@pytest.mark.parametrize(
+    ("work", "outcome"),
+    [
+        ("move_disk a root; run n1 a.move_disk hypervisor.copying", "running on n1"),
+        ("migrate a; run n2 a.migrate", "running on n1"),
+        ("snapshot a; run n1 a.snapshot hypervisor.copy_out", "running on n1"),
+        ("add_disk a more", "running on n1"),
+        ("power a reboot", "running on n1"),
+        ("power_off n1; evacuate n1 restore; lead; wait 20; lead; wait 20; lead; power_on n1", "stopped on n2"),
+    ],
+)
+def test_guest_returns_to_a_lost_site_whatever_was_open_in_the_backup(world, work, outcome):
+    do(world, f"{work}; back_up; reinstall n1; reinstall n2")
+    world.losses.give_up(world.invariants.written.files)
+    world.nodes["n1"].host.pools["bulk"].folders.clear()
+    do(world, "restore_ledger")
+    settle(world)
+
+    (revival,) = revive(world, rebuild=True)
+
+    assert revival.disks.get("root") == "restored", revival
+    assert settle_and_check(world) == {"a": outcome}
+
+
+@pytest.mark.parametrize(
+    ("move", "place"),
+    [("move_disk a root", "on node n1 has disk root"), ("migrate a", "on node n2 has disk root")],
+)
+def test_disk_that_has_moved_since_the_backup_is_not_passed_over(world, move, place):
+    do(world, f"back_up; {move}")
+    settle(world)
+    do(world, "reinstall n1; reinstall n2 keeps-disks; restore_ledger")
+    settle(world)
+
+    (blocked,) = revive(world)
+    assert (blocked.state, place in blocked.note) == ("blocked", True), blocked
+
+    revive(world, rebuild=True)
+    assert settle_and_check(world) == {"a": "running on n1"}

@@ -50,7 +50,8 @@ class World:
         self.instances_max = 4  # random steps create no more
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.backup: Dump | None = None
-        self.was_restored = False  # the ledger has gone back to its backup
+        self.was_restored = False  # the ledger has gone back to its backup, or a host has lost guests
+        self.has_only_lost_guests = False
         self._random = random.Random(0)
         self.storages: dict[tuple[str, str], dict[str, Folder]] = defaultdict(dict)  # by pool, and storage or host
         self._hosts: dict[str, Host] = {}

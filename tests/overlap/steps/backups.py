@@ -27,6 +27,7 @@ def restore_ledger(world, by_hand=""):
     world.db.sqlite.load(world.backup)
     world.backup = None
     world.was_restored = True
+    world.has_only_lost_guests = False
     if by_hand:
         survey.begin(world.db)  # the reconciler does this when MariaDB shows the load, which SQLite cannot
     else:

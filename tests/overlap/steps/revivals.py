@@ -4,6 +4,7 @@ from unittest.mock import patch
 
 from fleet.services.audit import missing_guests, revival_placement
 from fleet.services.audit.revival import Order, revive_guests
+from fleet.services.leftovers import catalogue
 from tests.overlap import choices
 from tests.overlap.choices import one_of
 from tests.overlap.steps.base import ADMIN, node_named, require, step
@@ -16,7 +17,7 @@ def reinstall(world, name, keeps_disks=""):
     require(node.host.is_on and not any(other.host.transfers for other in world.nodes.values()))
     node.kill_worker()
     node.host.power_off()
-    world.was_restored = True
+    _break_history(world)
     node.host.guests.clear()
     if not keeps_disks:
         files = world.invariants.written.files
@@ -33,8 +34,23 @@ def reinstall(world, name, keeps_disks=""):
 
 @step(0)
 def restore_guests(world):
-    # The ledger has one connection.
-    with patch.object(missing_guests, "PARALLEL_NODES", 1), patch.object(revival_placement, "PARALLEL_NODES", 1):
-        revivals = revive_guests(world.ctx, Order(by=ADMIN.by))
+    revive(world)
+
+
+def revive(world, **order):
+    with (  # the ledger has one connection
+        patch.object(missing_guests, "PARALLEL_NODES", 1),
+        patch.object(revival_placement, "PARALLEL_NODES", 1),
+        patch.object(catalogue, "PARALLEL_PLACES", 1),
+    ):
+        revivals = revive_guests(world.ctx, Order(by=ADMIN.by, **order))
     if any(revival.operation_id for revival in revivals):
-        world.was_restored = True  # also for a removed node, whose disks the other checks still expect
+        _break_history(world)  # also for a removed node, whose disks the other checks still expect
+    return revivals
+
+
+def _break_history(world):
+    """The checks that follow a disk through its life end here. The ledger must still come to agree with the hosts."""
+    if not world.was_restored:
+        world.has_only_lost_guests = True
+    world.was_restored = True

@@ -116,7 +116,7 @@ def move(
     change = cli.api.instances.move_disk(uuid, disk, pool=pool, assume_current=assume_current)
     answer = _follow(cli, instance, change, waiting.for_a_disk())
     if assume_current:
-        result = f"taken to be in pool {pool}. Evacuate its node again."
+        result = f"taken to be in pool {pool}. Repeat the evacuation of its node, or `fleet ctl restore-guests`."
     elif change.operation_id is None:
         result = f"in pool {pool} already."
     else:

@@ -29,11 +29,12 @@ from fleet.model.operation_params import RevivalParams
 from fleet.names import qualified
 from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp
-from fleet.services.audit import missing_guests, revival_disks, revival_placement
+from fleet.services.audit import missing_guests, revival_disks, revival_moves, revival_placement
 from fleet.services.audit.domain_corrections import record_absent
 from fleet.services.audit.missing_guests import Census
 from fleet.services.audit.revival_disks import DiskPlan
 from fleet.services.audit.revival_placement import Choice
+from fleet.services.audit.stray_disks import StrayDisks
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations.acceptance import require_accepted
@@ -71,6 +72,11 @@ class Order:
     dry_run: bool = False
     by: str = ""
 
+    @property
+    def gives_up_copies(self) -> bool:
+        """Whether the operator has said where a missing disk comes from, so that a doubtful copy does not count."""
+        return self.snapshot is not None or self.rebuild
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Revival:
@@ -92,7 +98,8 @@ def revive_guests(ctx: Context, order: Order) -> list[Revival]:
         revival_placement.forget_vanished_storages(ctx.database, census)
     # The guests of a removed node must not take the room of the guests that stay on their nodes.
     missing.sort(key=lambda instance: instance.node not in census.nodes)
-    return [_revive(ctx, instance, census, order) for instance in missing]
+    stray_disks = StrayDisks(ctx)
+    return [_revive(ctx, instance, census, stray_disks, order) for instance in missing]
 
 
 def follow(db: Database, revival: Revival) -> Revival:
@@ -113,7 +120,7 @@ def follow(db: Database, revival: Revival) -> Revival:
     return replace(revival, state=Outcome.FAILED, note=f"{operation.error}; {remedy}")
 
 
-def _revive(ctx: Context, instance: InstanceView, census: Census, order: Order) -> Revival:
+def _revive(ctx: Context, instance: InstanceView, census: Census, stray_disks: StrayDisks, order: Order) -> Revival:
     revival = Revival(
         uuid=instance.uuid,
         namespace=instance.namespace,
@@ -129,11 +136,16 @@ def _revive(ctx: Context, instance: InstanceView, census: Census, order: Order) 
     try:
         _require_gone(ctx.database, instance, census)
         require_accepted(OperationKind.REVIVE, Situation(ctx.database, instance, queue))
+        instance = revival_moves.without_doubt(
+            ctx, instance, census, gives_up_copies=order.gives_up_copies, dry_run=order.dry_run
+        )
         snapshot = _snapshot_for(ctx, instance, order)
         refusals = []
         for choice in revival_placement.choices(ctx, instance, census):
             disks = revival_disks.plan_disks(instance, choice.surviving, snapshot, rebuild=order.rebuild)
             revival = replace(revival, disks=disks.by_name(), snapshot=disks.snapshot_name)
+            if not order.gives_up_copies:
+                stray_disks.require_none(instance, disks.names(DiskAction.RESTORED, DiskAction.STRANDED))
             revival_disks.require_possible(ctx.database, instance, disks)
             if order.dry_run:
                 result = _foresee(ctx, instance, choice, revival)

@@ -8,7 +8,7 @@
 | was removed                     | any node that sees all the disks that some node sees                          |
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -44,24 +44,24 @@ def choices(ctx: Context, instance: InstanceView, census: Census) -> Iterator[Ch
     """Yield the best choice first. The nodes of a later choice are asked only if the caller goes on."""
     db = ctx.database
     cleaning = {other.node for other in operations.all_open(db, instance.uuid) if other.kind is OperationKind.CLEAN}
+    pools = {disk.pool for disk in instance.disks}
     home = node_registry.get(db, instance.node or "")
     if home is None:
-        yield _without_home(ctx, instance, _able_nodes(ctx, instance, census, but=cleaning))
+        yield _without_home(ctx, instance, witnesses(ctx, instance, census, pools, but=cleaning))
         return
     if home.name in cleaning:
         raise Busy(f"node {home.name} must first remove an older copy of the guest")
-    if problem := _pool_problem(home, instance):
-        raise Busy(f"on node {home.name}, {problem}")
+    _require_pools(home, pools)
     surviving = ask_surviving_disks(ctx, home, instance)
     yield Choice([home], surviving)
     if instance.pin is not None:
         return
     storages = migration.storages_of(db, home.node_id)
-    pools = {disk.pool for disk in instance.disks if disk.name in surviving}
-    if not pools <= storages.keys():
+    surviving_pools = {disk.pool for disk in instance.disks if disk.name in surviving}
+    if not surviving_pools <= storages.keys():
         return
-    needed = {(pool, storages[pool]) for pool in pools}
-    others = _able_nodes(ctx, instance, census, but={home.name, *cleaning})
+    needed = {(pool, storages[pool]) for pool in surviving_pools}
+    others = _able_nodes(ctx, census, pools, but={home.name, *cleaning})
     sharing = [node for node in others if needed <= migration.storages_of(db, node.node_id).items()]
     seen = _ask_all(ctx, instance, sharing)
     # A further disk that another node sees is from an earlier stay of the guest.
@@ -70,9 +70,21 @@ def choices(ctx: Context, instance: InstanceView, census: Census) -> Iterator[Ch
         yield Choice(alike, surviving)
 
 
-def _without_home(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) -> Choice:
+def witnesses(
+    ctx: Context, instance: InstanceView, census: Census, pools: Collection[str], but: Collection[str | None] = ()
+) -> list[NodeView]:
+    """Return the nodes that can say what these pools have of the guest: its own node, unless that was removed."""
+    home = node_registry.get(ctx.database, instance.node or "")
+    if home is not None:
+        _require_pools(home, pools)
+        return [home]
+    nodes = _able_nodes(ctx, census, pools, but)
     if not nodes:
         raise Busy(f"node {instance.node} was removed, and no other node with a current worker has its pools online")
+    return nodes
+
+
+def _without_home(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) -> Choice:
     seen = _ask_all(ctx, instance, nodes)
     surviving = frozenset[str]().union(*seen.values())
     complete = [node for node in nodes if seen[node.name] == surviving]
@@ -82,17 +94,22 @@ def _without_home(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView
     return Choice(complete, surviving)
 
 
-def _able_nodes(ctx: Context, instance: InstanceView, census: Census, but: set[str | None]) -> list[NodeView]:
+def _able_nodes(ctx: Context, census: Census, pools: Collection[str], but: Collection[str | None]) -> list[NodeView]:
     names = [name for name in census.domains if name not in but]
     nodes = node_registry.named(ctx.database, names) if names else []
     able = [node for node in nodes if feature_refusal(node, Feature.REVIVE) is None]
-    return [node for node in able if _pool_problem(node, instance) is None]
+    return [node for node in able if _pool_problem(node, pools) is None]
 
 
-def _pool_problem(node: NodeView, instance: InstanceView) -> str | None:
+def _require_pools(node: NodeView, pools: Collection[str]) -> None:
+    if problem := _pool_problem(node, pools):
+        raise Busy(f"on node {node.name}, {problem}")
+
+
+def _pool_problem(node: NodeView, pools: Collection[str]) -> str | None:
     """The worker can read a pool that the ledger refuses, as in another Ceph cluster, and would find no disk there."""
     offered = pools_in(node.metrics)
-    for pool in sorted({disk.pool for disk in instance.disks} - {DEFAULT_POOL}):
+    for pool in sorted(set(pools) - {DEFAULT_POOL}):
         if pool not in offered:
             return f"pool {pool} is missing"
         if offered[pool].offline:

@@ -50,6 +50,17 @@ def survey(ctx: Context, node: str | None = None) -> Survey:
     if node is not None:
         node_id = nodes.get(ctx.database, node).node_id
         places = [place for place in places if isinstance(place, PoolPlace) and place.has_node(node_id)]
+    found, unanswered = _search(places)
+    return Survey(found, unanswered, socket.gethostname() if node is None else None)
+
+
+def in_pools(ctx: Context) -> list[Leftover]:
+    """Return the leftovers of the pools that can be read."""
+    found, _ = _search([place for place in _places(ctx) if isinstance(place, PoolPlace)])
+    return found
+
+
+def _search(places: Sequence[Place]) -> tuple[list[Leftover], dict[str, str]]:
     unanswered = {}
 
     def search(place: Place) -> list[Leftover]:
@@ -62,7 +73,7 @@ def survey(ctx: Context, node: str | None = None) -> Survey:
     with ThreadPoolExecutor(PARALLEL_PLACES) as threads:
         found = [leftover for part in threads.map(search, places) for leftover in part]
     found.sort(key=lambda leftover: (leftover.footprint.changed_at_us, leftover.id))
-    return Survey(found, dict(sorted(unanswered.items())), socket.gethostname() if node is None else None)
+    return found, dict(sorted(unanswered.items()))
 
 
 def find(ctx: Context, leftover_id: str) -> tuple[Place, Leftover]:

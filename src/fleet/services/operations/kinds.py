@@ -285,7 +285,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         accepts=Accepts(
             verb="be brought back",
             states=POWERED | {InstanceState.ERROR, InstanceState.LOST},  # its request proves that it has no domain
-            refused_by=frozenset({*_NOT_MANAGED, Obstacle.UNKNOWN_IMAGE, Obstacle.MIGRATION, Obstacle.DISK_MOVE}),
+            refused_by=frozenset({*_NOT_MANAGED, Obstacle.UNKNOWN_IMAGE, Obstacle.MIGRATION}),
             feature=Feature.REVIVE,
         ),
         cancel=Cancel.ANY_TIME,

@@ -23,12 +23,14 @@ from fleet.ledger.capacity import disk_moves
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_figures
+from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_move import DiskMove, MovePhase, SwitchSigns
+from fleet.model.domain import ComparedNode
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -97,7 +99,10 @@ def foreseen(ctx: Context, instance: InstanceView) -> InstanceView:
     pool = _current_pool(ctx, instance, move) if move else None
     if move is None or pool is None:
         return instance
-    found = move.found_in(pool)
+    return with_move(instance, move.found_in(pool))
+
+
+def with_move(instance: InstanceView, found: DiskMove) -> InstanceView:
     root, *data_disks = found.listed(instance.disks)
     request: StoredRequest = {**instance.request, "pool": root.pool, "data_disks": as_stored(data_disks)}
     return replace(instance, request=request, disk_move=found)
@@ -117,6 +122,11 @@ def decide(ctx: Context, node: str, uuids: Collection[str]) -> None:
             plan = disk_moves.recording(db, instance, move.found_in(pool), charges_spare=False)
             event = Event("instance", instance.uuid, "current copy of a disk found", {"disk": move.disk, "pool": pool})
             submit(ctx, replace(plan, events=(event,)))
+
+
+def ask_signs(ctx: Context, node: ComparedNode | NodeView, uuid: str, disk: str, pool: str) -> SwitchSigns:
+    question = {"switch_signs": uuid, "node": node.name, "disk": disk, "pool": pool}
+    return ask_node(ctx, node.node_id, question, _SignsAnswer).signs
 
 
 def _is_switching(move: DiskMove, queue: Sequence[OperationView]) -> bool:
@@ -152,9 +162,8 @@ def _read(ctx: Context, readers: Sequence[NodeAbilities], uuid: str, disk: str, 
             continue
         if pool in node_figures.offline_pools(db, [node.name])[node.name]:
             continue
-        question = {"switch_signs": uuid, "node": node.name, "disk": disk, "pool": pool}
         with suppress(WorkerUnavailable, QueueUnavailable, Conflict):
-            return ask_node(ctx, node.node_id, question, _SignsAnswer).signs
+            return ask_signs(ctx, node, uuid, disk, pool)
         asked += 1
         if asked == ASKED_NODES_MAX:
             break

@@ -117,7 +117,7 @@ def assume_current(ctx: Context, uuid: str, name: str, pool: str, *, by: str = "
         instance = own_instance(ctx.database, uuid, None)
         disk = _disk_named(instance, name)
         move = instance.disk_move
-        if instance.state is not InstanceState.LOST or move is None or move.disk != name:
+        if instance.state not in {InstanceState.LOST, InstanceState.ERROR} or move is None or move.disk != name:
             raise Conflict(f"the instance was not lost during a move of disk {name}", state=str(instance.state))
         if pool not in move.pools:
             raise invalid("pool", f"the copies of disk {name} are in {move.from_pool} and {move.to_pool}")
