@@ -45,7 +45,7 @@ def scene(prepared, situation):
     with prepared.undone():
         for uuid in (prepared.running, prepared.stopped):
             SITUATIONS[situation](prepared, uuid)
-        prepared.ctx.views.refresh()
+        prepared.reload_views()
         yield prepared
 
 

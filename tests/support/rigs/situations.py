@@ -4,6 +4,7 @@ import json
 import sqlite3
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
+from unittest.mock import patch
 from uuid import uuid4
 
 from fleet.config import load_settings
@@ -13,6 +14,7 @@ from fleet.model.disk_move import DiskMove
 from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.rescue import Rescue
+from fleet.services.base import view_cache
 from fleet.services.base.context import Context
 from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup
@@ -84,6 +86,11 @@ class Scene:
             finally:
                 saved.backup(ledger)
                 self.ctx.views.refresh()
+
+    def reload_views(self):
+        """A refresh finds what a situation has written into the nodes' rows only at certain times."""
+        with patch.object(view_cache, "RELOAD_SECONDS", 0):
+            self.ctx.views.refresh()
 
     def _connect(self):
         return sqlite3.connect(self.db.url.database)
