@@ -12,8 +12,11 @@ import pytest
 from fleet.ledger.backup import history
 from fleet.ledger.backup import offsite as records
 from fleet.ledger.records.control_plane import leases
+from fleet.model.errors import Conflict
 from fleet.services.conditions import of_offsite
-from fleet.services.offsite import restic, run, sets
+from fleet.services.disk_snapshots import verification
+from fleet.services.disk_snapshots.verifier import Verifier
+from fleet.services.offsite import restic, run, selection, sets
 from fleet.services.offsite.restic import Restic
 from tests.servers import wait_until
 from tests.support.ledger.fleet_setup import execute, rows
@@ -62,6 +65,13 @@ def test_silent_server_is_given_up(offsite, monkeypatch):
 
     assert "got no answer within 1 s" in refusal
     assert "hunter2" not in refusal
+
+
+@pytest.mark.parametrize("password", ["hunter2%zz", "hunter2/x"])
+def test_address_that_restic_cannot_parse_keeps_its_password(offsite, password):
+    offsite.configure(RESTIC_REPOSITORY=f"rest:http://ann:{password}@127.0.0.1:1/")
+
+    assert "hunter2" not in offsite.refusal("list")
 
 
 def test_new_fleet_does_not_follow_the_sets_of_a_lost_one(offsite):
@@ -160,6 +170,29 @@ def test_set_without_a_file_is_reported_and_an_empty_store_makes_none(offsite, s
     shutil.rmtree(store_of(site).folder / kept.uuid)
     assert "mount the store" in offsite.refusal("run")
     assert [found["snapshots"] for found in offsite.command("list")["items"]] == [1]
+
+
+def test_guest_with_only_damaged_snapshots_counts_as_lacking(offsite, site):
+    def damage(snapshot):
+        path = store_of(site).path_of(snapshot, "disk")
+        path.write_bytes(bytes(path.stat().st_size))
+        verification.suspect(site.db, snapshot)
+        Verifier(site.context).work_off()
+
+    def lacking():
+        return selection.select(site.db, site.context.settings, selection.hold_all(site.db, "test"))[1]
+
+    web, db = site.fill(2)
+    only = taken(site, web, "only")
+    older, newer = (taken(site, db, name) for name in ("older", "newer"))
+
+    damage(newer)
+    assert lacking() == []
+    damage(only)
+    assert lacking() == ["snapshot only"]
+    damage(older)
+    with pytest.raises(Conflict, match="none of the snapshots intact"):
+        lacking()
 
 
 @pytest.mark.soak

@@ -27,6 +27,7 @@ INTERRUPT_SECONDS_MAX: Final = 10
 POLL_SECONDS: Final = 1
 LINES_SHOWN_MAX: Final = 4
 ERROR_BYTES_READ: Final = 8192
+_PASSWORD_IN_ADDRESS: Final = re.compile(r"://[^:/]*:(.+)@")
 _INCOMPLETE: Final = 3  # the exit status of a backup that could not read every file
 
 
@@ -47,6 +48,8 @@ class Restic:
         foreign = {"RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND", "RESTIC_REPOSITORY_FILE"}
         inherited = {name: value for name, value in os.environ.items() if name not in foreign}
         self._environment = inherited | dict(variables)
+        credentials = _PASSWORD_IN_ADDRESS.search(variables.get("RESTIC_REPOSITORY", ""))
+        self._address_password = credentials[1] if credentials else None
 
     def create_repository(self) -> None:
         self._run("init", seconds_max=OPEN_SECONDS_MAX)
@@ -128,7 +131,16 @@ class Restic:
             outcome = "failed"
             if status is None:
                 outcome = "was stopped" if self.stop.is_set() else f"got no answer within {seconds_max} s"
-            raise ResticFailed(": ".join(filter(None, (f"restic {command} {outcome}", _tail(errors)))), status=status)
+            said = self._without_password(_tail(errors))
+            raise ResticFailed(": ".join(filter(None, (f"restic {command} {outcome}", said))), status=status)
+
+    def _without_password(self, said: str) -> str:
+        """restic quotes an address that it cannot parse, whole or in pieces, and a failure is stored and mailed."""
+        if self._address_password is None:
+            return said
+        for piece in filter(None, re.split(r"[/?#]", self._address_password)):
+            said = said.replace(piece, "***")
+        return said
 
     def _wait(self, process: subprocess.Popen[bytes], seconds_max: int | None) -> int | None:
         waited_seconds = 0

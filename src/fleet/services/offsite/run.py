@@ -142,7 +142,8 @@ class OffsiteRun:
         if lacking:  # older sets may be the only ones that have these
             further = f" and {len(lacking) - NAMES_SHOWN_MAX} more" if len(lacking) > NAMES_SHOWN_MAX else ""
             named = ", ".join(lacking[:NAMES_SHOWN_MAX]) + further
-            raise Conflict(f"set {name} was made without {named}, whose files {self.host} lacks", state="missing")
+            cause = f"whose files are damaged or missing on {self.host}"
+            raise Conflict(f"set {name} was made without {named}, {cause}; all older sets stay", state="missing")
         self._forget_old(ledger_id, series)
         return made
 

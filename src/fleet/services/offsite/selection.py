@@ -1,6 +1,6 @@
 """What a set gets: each good snapshot with its ancestors, and the files of the images."""
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final
 
 from fleet.config import Settings
@@ -24,25 +24,29 @@ def hold_all(db: Database, holder: str) -> list[DiskSnapshot]:
     return chains.hold(db, holder, ready, HOLD_SECONDS)
 
 
-def select(db: Database, settings: Settings, held: Iterable[DiskSnapshot]) -> tuple[Index, list[str]]:
-    """Return the index, and the snapshots and images whose files this host lacks.
+def select(db: Database, settings: Settings, held: Collection[DiskSnapshot]) -> tuple[Index, list[str]]:
+    """Return the index, and the snapshots and images that it lacks.
 
-    A damaged snapshot stays out. It has its own condition, and a file that cannot be read would fail every run.
+    A damaged snapshot stays out, because a file that cannot be read would fail every run. It counts as lacking unless
+    the set has another snapshot of its guest, so that the older sets with that guest are kept.
     """
     store = DiskSnapshotStore(settings)
     unless_hanging(store.uuids)
     entries = []
     lacking = []
+    saved_guests = {snapshot.instance_uuid for snapshot in held if snapshot.is_good}
     for snapshot in held:
-        if not snapshot.is_good:
+        is_replaced = snapshot.spoiled and snapshot.instance_uuid in saved_guests
+        if snapshot.state is not DiskSnapshotState.READY or is_replaced:
             continue
-        entry = _stored_entry(db, store, snapshot)
+        entry = _stored_entry(db, store, snapshot) if snapshot.is_good else None
         if entry is None:
             lacking.append(f"snapshot {qualified(snapshot.namespace, snapshot.name)}")
         else:
             entries.append(entry)
     if lacking and not entries:  # such a set must not become the newest
-        raise Conflict("SNAPSHOTS_PATH has none of the snapshots; mount the store", state="store_not_shared")
+        remedy = "mount the store, or repair them with `fleet ctl offsite fetch`"
+        raise Conflict(f"SNAPSHOTS_PATH has none of the snapshots intact; {remedy}", state="store_not_shared")
 
     image_store = ImageStore(settings.blobs_path)
     from_urls = images.url_file_sizes(db)
