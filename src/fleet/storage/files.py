@@ -48,6 +48,13 @@ def fresh(path: Path) -> Path:
     return path
 
 
+def fresh_size(path: Path) -> int:
+    """Return the size with all that other hosts have written. An NFS client caches it until the file is opened."""
+    with suppress(OSError):  # `stat` reports a file that is missing, and needs no right to read it
+        os.close(os.open(path, os.O_RDONLY))
+    return path.stat().st_size
+
+
 def rename_durably(source: Path, target: Path) -> None:
     source.rename(target)
     sync_folder(target.parent)

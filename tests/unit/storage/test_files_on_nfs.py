@@ -1,4 +1,4 @@
-"""The stores of a control host see at once what another one has added, although NFS caches "no such name"."""
+"""The stores of a control host see at once what another one has added, although NFS caches names and sizes."""
 
 import errno
 import io
@@ -7,8 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from blake3 import blake3
 
 from fleet.config import load_settings
+from fleet.services.disk_snapshots.pieces import HEAD_BYTES, IncomingPart, Sent
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.images.image_store import ImageStore
 
@@ -42,6 +44,25 @@ def _negative_cache(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(os, "rename", cached(os.rename, opens=False))
     monkeypatch.setattr(os, "open", cached(os.open, opens=True))
     monkeypatch.setattr(io, "open", cached(io.open, opens=True))
+
+
+@pytest.fixture
+def sizes_in_cache(monkeypatch: pytest.MonkeyPatch) -> dict[Path, os.stat_result]:
+    """As in the kernel's NFS client, `stat` gives the attributes that are put here, until the file is opened."""
+    attributes: dict[Path, os.stat_result] = {}
+    stat = os.stat
+
+    def revalidating(call: Callable) -> Callable:
+        def open_file(path, *arguments, **named):
+            attributes.pop(path, None)
+            return call(path, *arguments, **named)
+
+        return open_file
+
+    monkeypatch.setattr(os, "stat", lambda path, **named: attributes.get(path) or stat(path, **named))
+    monkeypatch.setattr(os, "open", revalidating(os.open))
+    monkeypatch.setattr(io, "open", revalidating(io.open))
+    return attributes
 
 
 @pytest.fixture
@@ -79,6 +100,22 @@ def test_new_upload_is_found(store: DiskSnapshotStore) -> None:
     assert not path.exists()
     add_on_another_host(path)
     assert store.upload_path(UUID, "disk", SHA256).exists()
+
+
+def test_piece_of_another_host_is_read_back(store: DiskSnapshotStore, sizes_in_cache) -> None:
+    head = bytes(HEAD_BYTES)
+    incoming = IncomingPart(store, UUID, "disk", "1-first")
+    path = store.unfinished_path(UUID, incoming.upload, incoming.part)
+    incoming.write(HEAD_BYTES, b"own")
+    after_own_piece = path.stat()
+    incoming.write(HEAD_BYTES + len(b"own"), b"other")
+    incoming.write(0, head)
+    sizes_in_cache[path] = after_own_piece
+
+    sent = Sent(HEAD_BYTES + len(b"ownother"), blake3(b"ownother" + head).hexdigest())
+    *_, last_step = incoming.read_back(sent)
+
+    assert store.upload_path(UUID, "disk", last_step.sha256).read_bytes() == head + b"ownother"
 
 
 def test_new_image_file_is_found(tmp_path: Path) -> None:

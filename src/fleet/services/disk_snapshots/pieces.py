@@ -17,7 +17,7 @@ from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.errors import Conflict
 from fleet.model.units import MIB
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
-from fleet.storage.files import fresh
+from fleet.storage.files import fresh, fresh_size
 
 HEAD_BYTES: Final = BLOCK_BYTES
 PIECE_BYTES_MAX: Final = 16 * MIB
@@ -63,7 +63,7 @@ class IncomingPart:
         """Finish the upload in short steps. Raise Conflict unless the storage, not its cache, has what was sent."""
         with store_errors():
             path = self.store.finished_upload(self.uuid, self.part) or self._path  # the former if this is a repeat
-            if not path.exists() or path.stat().st_size != sent.size_bytes:
+            if not path.exists() or fresh_size(path) != sent.size_bytes:
                 raise Conflict(f"the {self.part} did not arrive with its {sent.size_bytes} bytes", state="damaged")
             with path.open("rb") as file:
                 _drop_cached(file.fileno())

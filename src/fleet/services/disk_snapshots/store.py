@@ -33,7 +33,7 @@ from fleet.model.errors import Conflict
 from fleet.model.image import Image
 from fleet.model.saved_guest import SavedGuest
 from fleet.model.units import GIB, MIB
-from fleet.storage.files import fresh, rename_durably
+from fleet.storage.files import fresh, fresh_size, rename_durably
 
 MANIFEST: Final = "manifest.json"
 FORMAT_MAX: Final = 3  # of the manifests that this release can read
@@ -162,7 +162,7 @@ class DiskSnapshotStore:
     def evident_damage(self, snapshot: DiskSnapshot, part: str) -> Damage | None:
         """Return what is wrong with a file, as far as that shows without reading it."""
         try:
-            size_bytes = self.path_of(snapshot, part).stat().st_size
+            size_bytes = fresh_size(self.path_of(snapshot, part))
         except (FileNotFoundError, NotADirectoryError):
             return Damage.MISSING
         except PermissionError:  # as for a folder that root has copied back
