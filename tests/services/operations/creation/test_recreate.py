@@ -323,6 +323,22 @@ def test_two_snapshots_without_a_common_name_or_address_make_no_twins(db, ctx):
         back(overtaken(ctx, lambda: back(process(db), newer)), older)
 
 
+def test_spoiled_snapshot_is_refused_before_an_instance_is_made(ctx):
+    snapshot = last_snapshot(ctx, web(ctx))
+
+    with pytest.raises(Conflict, match="is damaged"):
+        back(ctx, replace(snapshot, spoiled=True))
+    back(ctx, snapshot)
+
+
+def test_original_in_error_is_not_advised_a_restore(db, ctx):
+    snapshot = snapshot_of(ctx, web(ctx))
+    execute(db, "UPDATE instances SET state = 'error'")
+
+    with pytest.raises(Conflict, match="in state error; retry its operation, or delete it first"):
+        back(ctx, snapshot)
+
+
 def test_request_cannot_name_an_identity():
     with pytest.raises(ValueError, match="only fleet sets this field"):
         InstanceRequest.model_validate({"cpus": 1, "memory_mb": 1, "identity": {"uuid": "a", "cloud_init_id": "a"}})

@@ -82,6 +82,8 @@ def _problem(instance: str, state: str) -> str:
         )
     if state == InstanceState.DELETING:
         return f"instance {instance} is still being deleted; try again when that has ended"
+    if state == InstanceState.ERROR:  # it accepts no restore
+        return f"the guest still exists, as instance {instance} in state error; retry its operation, or delete it first"
     if state == InstanceState.LOST:
         return f"instance {instance} is lost, and its guest may still run; the admin can evacuate its node"
     return (

@@ -70,6 +70,7 @@ def prepared(
     db = ctx.database
     namespace = snapshot.namespace
     catalogue.require_ready(snapshot)
+    catalogue.require_good(snapshot)
     if snapshot.is_imported:
         problem = f"snapshot {snapshot.name} is imported, and knows no guest"
         raise Conflict(f"{problem}; use `fleet instance create --snapshot`", state="imported")
