@@ -47,7 +47,7 @@ def run(cli: CliContext, uuids: Sequence[str], *, wait: bool) -> None:
         rows = [row | {"result": _result_of(row), "damage": damage_in_words(row)} for row in rows]
     cli.output.listing(rows, COLUMNS, title="snapshots")
     if any(snapshot.spoiled for snapshot in ended):
-        note("take a new snapshot; or have the admin put the files back into the store, and verify again")
+        note("take a new snapshot; or have the admin get the files back, as with `fleet ctl offsite fetch`")
         raise Exit(REFUSED)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from fleet.ledger.backup import archive
 from fleet.ledger.db import migrate
-from fleet.services.disk_snapshots import catalogue, rebuild, verification
+from fleet.services.disk_snapshots import catalogue, rebuild
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.offsite.restic import Restic
 from tests.support.ledger.fleet_setup import execute
@@ -78,7 +78,7 @@ def test_fetch_replaces_a_damaged_parent_and_keeps_names_apart(offsite, site, ch
     delete(site, second)
     damaged = store.path_of(first, "disk")
     damaged.write_bytes(bytes(damaged.stat().st_size))
-    verification.suspect(site.db, first)
+    assert "verified now" in offsite.command("fetch", first.uuid)["note"]
     Verifier(site.context).work_off()
     assert good_names(site) == set()
     namesake = taken(site, first.instance_uuid, "second")

@@ -60,7 +60,8 @@ def _find_damage(db: Database) -> Iterator[Condition]:
             object=owner.namespace,
             sentence=f"The file {owner.uuid}/{owner.file_name(check.part)} in the snapshot store "
             f"{_IN_WORDS[check.damage]}, and spoils {names} in namespace {owner.namespace}.{outlook}",
-            next_step=f"Put the file back from a copy of the store, and run `fleet snapshot verify {spoiled[0].uuid}`. "
+            next_step=f"With an off-site copy, run `fleet ctl offsite fetch {spoiled[0].uuid}`. "
+            f"Or put the file back yourself, and run `fleet snapshot verify {spoiled[0].uuid}`. "
             "Or take a new snapshot, and delete the spoiled ones.",
         )
 

@@ -7,7 +7,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import DiskSnapshotState
 from fleet.model.errors import Conflict, NotFound
-from fleet.services.disk_snapshots import rebuild
+from fleet.services.disk_snapshots import rebuild, verification
 from fleet.services.disk_snapshots.store import HIDDEN_MARK, DiskSnapshotStore
 from fleet.services.offsite import index, sets
 from fleet.services.offsite.index import Entry, Index
@@ -41,6 +41,9 @@ def fetch(
             wanted = index.absent(entry.files, store.folder)
         (store.folder / entry.uuid / HIDDEN_MARK).unlink(missing_ok=True)
         row = rebuild.adopt(db, store, entry.uuid, by)
+    if not fetched_bytes and row["result"] == "was listed":
+        verification.suspect(db, disk_snapshots.stored(db, [entry.uuid])[entry.uuid])
+        row["note"] = "no damage is known, so its files are verified now; if that spoils it, fetch it again"
     return row | {"set": offsite_set.name, "fetched_bytes": fetched_bytes}
 
 

@@ -58,7 +58,7 @@ class Restic:
         try:
             self._run("cat", "config", "--no-lock", seconds_max=OPEN_SECONDS_MAX)
         except ResticFailed as error:
-            remedy = "check its address, its credentials and the password; a new one needs `fleet ctl offsite init`"
+            remedy = "check its address, credentials and password; a new repository needs `fleet ctl offsite init`"
             raise ResticFailed(f"the off-site repository cannot be opened ({error.detail}); {remedy}") from None
 
     def snapshots(self, tag: str) -> list[dict[str, Any]]:
