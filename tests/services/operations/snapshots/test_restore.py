@@ -138,7 +138,8 @@ def test_damaged_snapshot_leaves_the_instance_lost_with_its_disk(site: Outage) -
     snapshot = taken(site, uuid)
     (store_of(site).folder / snapshot.uuid / "disk.qcow2").write_bytes(bytes(snapshot.size_bytes))
     task = site.run(site.evacuate(restore=True), rounds=20)
-    assert (task.state, "SHA-256" in task.moves[0].why) == ("failed", True)
+    assert task.state == "failed"
+    assert "the snapshot is damaged: a file has no valid qcow2 header" in task.moves[0].why
     assert (site.instance(uuid).state, site.homes(uuid)) == ("lost", ["n1"])
 
 
