@@ -1,6 +1,6 @@
 """Snapshots and a restore of 20 GiB of data need as little room and memory on the node as those of a small disk.
 
-The temporary folder needs 2.6 times the data: the disk, its snapshot, and the restored disk beside the old one.
+`/var/tmp` needs 2.6 times the data: the disk, its snapshot, and the restored disk beside the old one.
 """
 
 import math
@@ -30,7 +30,8 @@ STORED_SETTINGS = {"INCREMENTAL_SNAPSHOTS": "true", "SNAPSHOT_SHARE_PERCENT": "1
 
 
 @pytest.mark.timeout(SECONDS_MAX)
-def test_room_and_memory_do_not_grow_with_the_disk(host_packages):
+def test_room_and_memory_do_not_grow_with_the_disk(host_packages, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", "/var/tmp")  # the tests' usual folder lies in memory
     if shutil.disk_usage(tempfile.gettempdir()).free < NEEDED_MB * MIB:
         cannot_run(
             f"{tempfile.gettempdir()} has less than {NEEDED_MB} MiB free; FLEET_TEST_DATA_MB makes the test smaller"
