@@ -66,7 +66,7 @@ RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generati
 WORKERS = Sql("SELECT worker FROM nodes WHERE id IN :nodes AND worker IS NOT NULL")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
-# Not the present time: nobody has asked for this, so it must not overtake a record that a restored ledger has lost.
+# Not the present time: no user requested this, so it must not overtake a record that a restored ledger has lost.
 SET_REQUEST = Sql(
     "UPDATE instances SET request = :request, revision = revision + 1, updated_at = {now} WHERE uuid = :uuid"
 )

@@ -7,7 +7,7 @@
 | a record with a range           | all                | only off it                  |
 | a record with namespaces        | those              | neither onto it nor off it   |
 
-A node may have a second name for the bridge of a network with a range or with namespaces. Nobody may join under that
+A node may have a second name for the bridge of a network with a range or with namespaces. No guest may join under that
 name. Only if the name has such a record too, it is open to the namespaces that both records admit.
 """
 

@@ -1,4 +1,4 @@
-"""Tells that a dump was loaded, also if nobody ran `fleet ctl after-restore`.
+"""Detects that a dump was loaded, also if the operator has not run `fleet ctl after-restore`.
 
 The leading reconciler stamps a row once a minute. A load creates the row's table anew, and MariaDB knows when. So a
 table that is younger than its stamp comes from a dump, or from a copy of the server's files. A server that was set up

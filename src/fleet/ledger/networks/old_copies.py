@@ -2,7 +2,7 @@
 
 A node that was blocked in Ceph, or that has returned after its removal, can have such a domain. Until the domain is
 removed, the instance's own rows count (`addresses.is_gone`). Two cases need rows of the role `old_copy`: the instance
-leaves a network meanwhile, or the node reports a domain whose removal nobody has requested.
+leaves a network meanwhile, or the node reports a domain that no operation is to remove.
 """
 
 import json

@@ -108,7 +108,7 @@ def unblockable_pools(ctx: Context) -> dict[str, Sequence[str]]:
 
 
 def why_unblockable(ctx: Context, blocklist: Blocklist | None, node: str, *, is_fence_level: bool) -> str | None:
-    """Test what a block of the node needs, and cut nobody off. Each evacuation from an RBD pool needs a block."""
+    """Test what a block of the node needs, without blocking it. Each evacuation from an RBD pool needs a block."""
     block = blocks.get(ctx.database, node)
     if block is None or not block.addresses:
         return NO_ADDRESS if is_fence_level else None

@@ -163,7 +163,7 @@ def _with_limits(ctx: Context, source: InstanceView, request: InstanceRequest) -
 
 
 def _require_open_default(ctx: Context, source: InstanceView) -> None:
-    """A create is told to name another network, which a fork cannot do."""
+    """The refusal of a create advises naming another network, which a fork cannot do."""
     networks = ctx.configuration().networks
     if source.request.get("networks") or not networks:
         return
