@@ -10,7 +10,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.units import MIB
 from fleet.services.access.authentication import Caller
 from fleet.services.conditions import of_snapshots
@@ -148,6 +148,28 @@ def test_requests_share_their_files_and_survive_a_restart(site: Outage, guest: G
 
     assert (len(read), len(set(read)), read[2]) == (7, 6, read[3])
     assert [snapshot.verify_requested_at_us for snapshot in listed(site)] == [None] * 3
+
+
+def test_outage_of_the_ledger_does_not_begin_a_file_again(
+    site: Outage, guest: Guest, read: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    snapshot = guest.take()
+    verification.request(site.context, snapshot, is_admin=True)
+    monkeypatch.setattr(verifier, "RENEW_SECONDS", 0.0)
+    failures = [DatabaseUnavailable("a failover")] * 3
+    renew = leases.renew
+
+    def renew_after_the_failover(*arguments) -> bool:
+        if failures:
+            execute(site.db, "UPDATE job_leases SET expires_at = 1")
+            raise failures.pop()
+        return renew(*arguments)
+
+    monkeypatch.setattr(leases, "renew", renew_after_the_failover)
+    Verifier(replace(site.context, sleep=lambda _seconds: None)).work_off()
+
+    assert (failures, len(read)) == ([], len(snapshot.contents))
+    assert listed(site)[0].verified_at_us is not None
 
 
 def test_reading_keeps_to_the_rate_and_to_the_lease(site: Outage, guest: Guest, read: list[Path]) -> None:

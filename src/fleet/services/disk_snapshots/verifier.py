@@ -9,6 +9,7 @@ Each file's result is stored, so a restart repeats only the files that were bein
 | another SHA-256 or size; no file; no parent   | damage, if the store is proven before and after               |
 | a file that it cannot read, twice             | the same                                                      |
 | a store that is not mounted, or another error | nothing is stored; it tries again later                       |
+| a ledger that is away                         | it waits, and then goes on in the middle of its files         |
 | a store that hangs                            | only its thread waits; the lease expires, and others take it  |
 """
 
@@ -31,7 +32,7 @@ from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapsho
 from fleet.ledger.records.snapshots.snapshot_checks import Check
 from fleet.model import snapshot_chains
 from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.snapshot_chains import Stored, StoredFile
 from fleet.model.units import MIB
 from fleet.services.base.context import Context
@@ -91,11 +92,19 @@ class Verifier:
         try:
             while not self._is_stopping:
                 began = self._ctx.elapsed()
-                self._find_work()
-                if not (self._requested or self._weekly) or not self._hold_lease():
-                    return
+                try:
+                    self._find_work()
+                    if not (self._requested or self._weekly) or not self._hold_lease():
+                        return
+                    bytes_per_second = self._ctx.configuration().snapshot_verify_rate_mb * MIB
+                except DatabaseUnavailable:
+                    if self._lease is None:
+                        raise
+                    # A large file takes hours. If each failover began it again, it might never be verified.
+                    self._renew_at = 0.0
+                    self._ctx.sleep(BUSY_POLL_SECONDS)
+                    continue
                 read_bytes = self._read_pieces()
-                bytes_per_second = self._ctx.configuration().snapshot_verify_rate_mb * MIB
                 self._ctx.sleep(max(0.0, began + read_bytes / bytes_per_second - self._ctx.elapsed()))
         finally:
             self._give_up()
