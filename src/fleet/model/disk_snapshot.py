@@ -62,6 +62,7 @@ class Link:
     parent_sha256: str = ""  # of the parent's file of this disk
     depth: int = 0  # the number of its ancestors
     ancestors_bytes: int = 0  # the size of their files of this disk
+    planned_links: int = 0  # of the chain that this full copy begins; 0: the most that a chain can have
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,15 @@
 """The rules of chains: when a chain ends, and which files a set of snapshots needs."""
 
-import zlib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Link, sums_part
 
 LINKS_MAX: Final = 30  # of a chain, with its full copy
 LENGTHS: Final = 15  # a chain ends at one of this many lengths
+NIGHT_US: Final = 86_400 * 1_000_000
 
 Stored = Mapping[str, DiskSnapshot]  # ready and hidden snapshots, by uuid
 
@@ -44,9 +45,29 @@ def chain_in(stored: Stored, snapshot: DiskSnapshot, disk_name: str) -> list[Dis
 
 
 def links_allowed(base: DiskSnapshot, disk_name: str) -> int:
-    """Chains that begin in the same night get different lengths, so that their next full copies do not coincide."""
-    position = list(base.disk_contents).index(disk_name)
-    return LINKS_MAX - (zlib.crc32(base.uuid.encode()) + position) % LENGTHS
+    return base.links.get(disk_name, Link()).planned_links or LINKS_MAX
+
+
+def with_planned_lengths(new: DiskSnapshot, earlier: Iterable[DiskSnapshot]) -> DiskSnapshot:
+    """Let each chain that `new` begins end in the night with the fewest full copies, if it gets one link a night.
+
+    `earlier` are the fleet's snapshots with a full copy, newest first. Nights count from `new`, so no zone matters.
+    """
+    full_disks = [name for name, link in new.links.items() if not link.parent]
+    seen = {(new.instance_uuid, name) for name in full_disks}
+    copies_by_night = Counter[int]()
+    for base in earlier:
+        nights_ago = round(((new.taken_at_us or 0) - (base.taken_at_us or 0)) / NIGHT_US)
+        for name, link in base.links.items():
+            if not link.parent and (base.instance_uuid, name) not in seen:
+                seen.add((base.instance_uuid, name))
+                copies_by_night[links_allowed(base, name) - nights_ago] += 1
+    links = dict(new.links)
+    for name in full_disks:
+        length = min(range(LINKS_MAX, LINKS_MAX - LENGTHS, -1), key=lambda night: copies_by_night[night])
+        copies_by_night[length] += 1
+        links[name] = replace(links[name], planned_links=length)
+    return replace(new, links=links)
 
 
 def link_onto(chain: Sequence[DiskSnapshot], disk_name: str) -> Link:

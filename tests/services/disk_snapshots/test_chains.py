@@ -51,6 +51,18 @@ def test_parent_is_the_last_snapshot_in_the_history_of_the_disk(site: Outage, gu
     assert parents(taken(site, copy.uuid)) == {"root": ""}
 
 
+def test_new_chains_avoid_the_last_night_of_the_others(site: Outage, guest: Guest) -> None:
+    hidden = guest.take()
+    guest.take()
+    guest.delete(hidden)
+    others = [site.create(name, disk_gb=1) for name in ("b", "c")]
+    site.work()
+
+    bases = [hidden, *(taken(site, other.uuid) for other in others)]
+
+    assert [snapshot_chains.links_allowed(base, "root") for base in bases] == [30, 29, 28]
+
+
 def test_parent_belongs_to_a_disk_and_not_to_its_name(site: Outage, guest: Guest) -> None:
     only_root = guest.take()
     guest.add_data_disk()

@@ -10,6 +10,7 @@ from fleet.model import snapshot_chains
 from fleet.model.errors import Conflict
 from fleet.services.disk_snapshots import catalogue, chains
 from fleet.services.disk_snapshots.rebuild import rebuild
+from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.disks.disk_requests import RemoveDisk
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.operations.snapshots.snapshot import take_snapshot
@@ -106,6 +107,22 @@ def test_parent_that_is_deleted_before_its_hold_means_a_full_copy(
     monkeypatch.setattr(snapshot_holds, "hold_parent", delete_and_hold)
 
     assert parents(guest.take()) == {"root": ""}
+    require_exact_store(site)
+
+
+def test_large_store_is_listed_once_for_many_deletes(
+    site: Outage, guest: Guest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, *later = (guest.take() for _ in range(4))
+    listings = []
+    uuids = DiskSnapshotStore.uuids
+    monkeypatch.setattr(DiskSnapshotStore, "uuids", lambda store: listings.append(store) or uuids(store))
+    monkeypatch.setattr(catalogue, "SMALL_STORE_SNAPSHOTS", 3)
+
+    guest.delete(*reversed(later))
+    catalogue.tidy(site.context)
+
+    assert len(listings) == 1
     require_exact_store(site)
 
 

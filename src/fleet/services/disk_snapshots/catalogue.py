@@ -23,6 +23,8 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.telemetry import get_logger, logged_errors
 
 SAME_NAME_SHOWN_MAX: Final = 10
+# Freeing files takes a listing of the whole store. In a larger store, `tidy` makes one for all deletes of a minute.
+SMALL_STORE_SNAPSHOTS: Final = 1000
 
 _log = get_logger(__name__)
 
@@ -145,7 +147,7 @@ def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: str = "") 
     disk_snapshots.delete(db, snapshot, reason=reason, by=by)
     with logged_errors(_log, "snapshot.files_left", snapshot=snapshot.uuid):  # then `tidy` frees the space
         state = disk_snapshots.states(db, [snapshot.uuid]).get(snapshot.uuid)
-        if state is DiskSnapshotState.HIDDEN:
+        if state is DiskSnapshotState.HIDDEN and not disk_snapshots.are_more_than(db, SMALL_STORE_SNAPSHOTS):
             removal.reclaim(db, sharing.proven_store(ctx), snapshot.instance_uuid)
         elif state is DiskSnapshotState.DELETED:
             DiskSnapshotStore(ctx.settings).remove(snapshot.uuid)

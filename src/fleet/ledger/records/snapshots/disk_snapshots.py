@@ -8,6 +8,7 @@ The column `size_bytes` has the sum of all disks, so that the limits need not re
 | lock                       | excludes                                                               |
 |----------------------------|------------------------------------------------------------------------|
 | the namespace              | a second snapshot of that name, and reservations that exceed its limit |
+| the namespace `system`     | two new chains that choose their last night at the same moment         |
 | the snapshot's row         | a plan that begins to read it, or a new hold, while it is deleted      |
 """
 
@@ -23,13 +24,16 @@ from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_ro
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_holds, snapshot_schedules
+from fleet.model import snapshot_chains
 from fleet.model.descent import Span
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
 from fleet.model.saved_guest import SavedGuest
+from fleet.names import SYSTEM
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
+BASES_MAX = 300  # new chains avoid the last nights of this many others in each state
 ROTATION = "rotation"  # as the reason for a delete
 
 _IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
@@ -96,6 +100,12 @@ SCHEDULED_WITH_DATA = Sql(f"""
     {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND scheduled = 1 AND data_disks IS NOT NULL
     {_NEWEST_FIRST} LIMIT {KEEP_MAX + ROWS_MAX}
 """)
+_FULL_COPY_IN_LINKS = to_json({"parent": ""}).strip("{}")
+BASES = Sql(f"""
+    {_SELECT_ANY} WHERE state = :state AND (state = 'hidden' OR {COUNTS}) AND INSTR(links, :full_copy) > 0
+    ORDER BY created_at DESC LIMIT {BASES_MAX}
+""")
+HAS_MORE_ROWS = Sql("SELECT 1 FROM disk_snapshots LIMIT 1 OFFSET :count")
 LOCK = Sql("SELECT state, rotating, pinned FROM disk_snapshots WHERE uuid = :uuid {for_update}")
 HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
@@ -282,7 +292,23 @@ def keep_for(db: Database, snapshot: DiskSnapshot, disk_names: Sequence[str]) ->
 
 def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
     """Note the moment of the copy and the size and descent at it. Release what an earlier attempt has reserved."""
-    db.unit(lambda conn: BEGIN.run(conn, _row(snapshot)))
+
+    def work(conn: Connection) -> None:
+        planned = snapshot
+        if not all(link.parent for link in snapshot.links.values()):
+            namespaces.TOUCH.run(conn, name=SYSTEM)
+            planned = snapshot_chains.with_planned_lengths(snapshot, _latest_bases(conn))
+        BEGIN.run(conn, _row(planned))
+
+    db.unit(work)
+
+
+def _latest_bases(conn: Connection) -> list[DiskSnapshot]:
+    """Return snapshots with a full copy, newest first. With one state at a time, the index ends each search early."""
+    bases = []
+    for state in (DiskSnapshotState.CREATING, DiskSnapshotState.READY, DiskSnapshotState.HIDDEN):
+        bases += _load(BASES, conn, state=state, full_copy=_FULL_COPY_IN_LINKS)
+    return sorted(bases, key=lambda base: base.created_at_us, reverse=True)
 
 
 def reserve(conn: Connection, sized: DiskSnapshot) -> None:
@@ -364,6 +390,10 @@ def failed(db: Database) -> Sequence[str]:
 def states(db: Database, uuids: Collection[str] | None = None) -> Mapping[str, DiskSnapshotState]:
     """Return the stored state of these rows, or of all, by uuid."""
     return {row["uuid"]: DiskSnapshotState(row["state"]) for row in STATES.all(db, uuids=uuids)}
+
+
+def are_more_than(db: Database, count: int) -> bool:
+    return HAS_MORE_ROWS.first(db, count=count) is not None
 
 
 def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> None:

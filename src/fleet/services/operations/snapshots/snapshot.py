@@ -336,7 +336,10 @@ def streamed(
         raise Conflict(f"the node has sent the parts {', '.join(contents)} instead of {', '.join(expected_parts)}")
     if not all(map(reserved.is_increment, increments)):
         raise Conflict("the node has sent an increment of a disk that has no parent")
-    links = {name: link if name in increments else Link() for name, link in reserved.links.items()}
+    links = {
+        name: link if name in increments else Link(planned_links=link.planned_links)
+        for name, link in reserved.links.items()
+    }
     snapshot = replace(reserved, links=links, variables_size_bytes=0, frozen=frozen)
     for part, content in contents.items():
         if not SHA256.fullmatch(content.sha256):  # it becomes a part of a path
