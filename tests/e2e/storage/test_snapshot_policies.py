@@ -98,4 +98,4 @@ def test_coverage_and_status_show_the_guest_that_is_left_out(served: Served, fle
 
     report = " ".join(fleet("status").out.split())
     assert "backups NO of the ledger: none yet" in report
-    assert "guests - 0 of 2 saved on schedule, 1 uncovered, 1 waiting for a first snapshot" in report
+    assert "guests - 0 of 2 saved on schedule, 1 uncovered, 1 waiting for a good snapshot" in report

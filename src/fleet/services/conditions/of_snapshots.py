@@ -6,10 +6,11 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks
-from fleet.model.condition import Condition, Severity
+from fleet.model.condition import Condition, Severity, as_sentence
 from fleet.model.condition import ConditionKind as Kind
 from fleet.model.disk_snapshot import Damage
 from fleet.services.conditions.probes import Probe
+from fleet.services.disk_snapshots.remedies import offsite_remedy
 
 OVERDUE_DAYS: Final = 9
 STALLED_SECONDS: Final = 86_400
@@ -52,7 +53,12 @@ def _find_damage(db: Database) -> Iterator[Condition]:
         if good is not None:
             outlook = f" The last good snapshot of instance {owner.instance_name} is {good.name}."
         elif not owner.is_imported:
-            outlook = f" Instance {owner.instance_name} has no good snapshot left."
+            outlook = f" Instance {owner.instance_name} has no good snapshot left in the store."
+        steps = [
+            offsite_remedy(db, spoiled[0]),
+            f"put the file back yourself, and run `fleet snapshot verify {spoiled[0].uuid}`",
+            "take a new snapshot, and delete the spoiled ones",
+        ]
         yield Condition(
             kind=Kind.SNAPSHOT_DAMAGED,
             key=f"{owner.uuid}:{check.part}",
@@ -60,9 +66,7 @@ def _find_damage(db: Database) -> Iterator[Condition]:
             object=owner.namespace,
             sentence=f"The file {owner.uuid}/{owner.file_name(check.part)} in the snapshot store "
             f"{_IN_WORDS[check.damage]}, and spoils {names} in namespace {owner.namespace}.{outlook}",
-            next_step=f"With an off-site copy, run `fleet ctl offsite fetch {spoiled[0].uuid}`. "
-            f"Or put the file back yourself, and run `fleet snapshot verify {spoiled[0].uuid}`. "
-            "Or take a new snapshot, and delete the spoiled ones.",
+            next_step=as_sentence(". Or ".join(filter(None, steps))),
         )
 
 

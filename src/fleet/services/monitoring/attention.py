@@ -19,6 +19,9 @@ from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
 from fleet.model.condition import CASES_MAX
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import OperationView
+from fleet.model.operation_params import RestoreParams
+from fleet.services.disk_snapshots import remedies
 from fleet.services.monitoring import (
     exceeded_limits,
     expiring,
@@ -102,7 +105,7 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     duplicates = duplicate_addresses.known(db) if is_admin else []
     own = [uuid for uuid in failures.uuids if uuid in failures.own]
     requested = [uuid for uuid in failures.uuids if uuid not in failures.own]
-    described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]])
+    described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]], is_admin=is_admin)
 
     def excerpt_of(uuids: Sequence[str]) -> Excerpt[Failure]:
         return Excerpt([described[uuid] for uuid in uuids[:CASES_MAX] if uuid in described], len(uuids))
@@ -139,7 +142,7 @@ def shortened(attention: Attention) -> Attention:
     return replace(attention, **excerpts)
 
 
-def _described(db: Database, uuids: Sequence[str]) -> dict[str, Failure]:
+def _described(db: Database, uuids: Sequence[str], *, is_admin: bool) -> dict[str, Failure]:
     failed = operations.among(db, uuids)
     names = instances.names_by_uuid(db, {operation.instance_uuid for operation in failed})
     return {
@@ -151,10 +154,18 @@ def _described(db: Database, uuids: Sequence[str]) -> dict[str, Failure]:
             namespace=operation.namespace,
             error=operation.error,
             finished_at=operation.finished_at,
-            instead_of_retry=KINDS[operation.requested_kind].instead_of_retry,
+            instead_of_retry=_instead_of_retry(db, operation, is_admin=is_admin),
         )
         for operation in failed
     }
+
+
+def _instead_of_retry(db: Database, operation: OperationView, *, is_admin: bool) -> str | None:
+    usual = KINDS[operation.requested_kind].instead_of_retry
+    if operation.requested_kind is not OperationKind.RESTORE:
+        return usual
+    snapshot_uuid = RestoreParams.of(operation.params).snapshot
+    return remedies.after_failed_restore(db, snapshot_uuid, is_admin=is_admin) or usual
 
 
 def _overdue_backup_seconds(db: Database) -> float | None:

@@ -66,6 +66,13 @@ DAMAGE_OF = Sql("""
     FROM snapshot_holds h JOIN snapshot_checks c ON c.snapshot_uuid = h.snapshot_uuid AND c.disk = h.disk
     WHERE h.holder = :uuid AND c.damage IS NOT NULL ORDER BY snapshot_uuid, part
 """)
+SPOILED_BEFORE = Sql("""
+    SELECT COUNT(*) FROM (
+        SELECT snapshot_uuid AS uuid FROM snapshot_checks WHERE damage IS NOT NULL
+        UNION SELECT h.holder FROM snapshot_checks c
+        JOIN snapshot_holds h ON h.snapshot_uuid = c.snapshot_uuid AND h.disk = c.disk WHERE c.damage IS NOT NULL
+    ) spoiled JOIN disk_snapshots s ON s.uuid = spoiled.uuid WHERE s.state = 'ready' AND s.created_at < :before_us
+""")
 FORGET_OTHERS = Sql("DELETE FROM snapshot_checks WHERE snapshot_uuid = :uuid AND part NOT IN :parts")
 WITHOUT_SNAPSHOT = Sql(f"""
     SELECT DISTINCT snapshot_uuid FROM snapshot_checks c
@@ -156,6 +163,10 @@ def spoiled_by(source: Source, snapshot: DiskSnapshot, part: str) -> list[DiskSn
     """Return the ready snapshots that need this file, oldest first."""
     uuids = SPOILED_BY.scalars(source, uuid=snapshot.uuid, disk=snapshot.disk_in(part))
     return sorted(disk_snapshots.stored(source, uuids).values(), key=lambda spoiled: spoiled.created_at_us)
+
+
+def count_spoiled_before(db: Database, before_us: int) -> int:
+    return int(SPOILED_BEFORE.scalar(db, before_us=before_us))
 
 
 def damaged(db: Database) -> list[Check]:

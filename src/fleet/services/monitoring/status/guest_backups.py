@@ -5,8 +5,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from fleet.ledger.records.snapshots import coverage
+from fleet.ledger.backup import offsite
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.snapshots import coverage, snapshot_checks
 from fleet.model.snapshot_coverage import Coverage
+from fleet.placement.explain.explanation import counted
 from fleet.services.base.context import Context
 from fleet.services.fencing.recovery_forecast import pause_after
 
@@ -14,7 +17,7 @@ SMALL_FLEET_GUESTS: Final = 500  # counting reads the row of each guest
 _SHORTFALLS: Final = {
     Coverage.UNCOVERED: "uncovered",
     Coverage.OVERDUE: "overdue",
-    Coverage.WAITING: "waiting for a first snapshot",
+    Coverage.WAITING: "waiting for a good snapshot",
 }
 
 
@@ -41,13 +44,23 @@ class GuestBackupsReader:
             self._counts = coverage.counts(self._ctx.database)
             if sum(self._counts.values()) > SMALL_FLEET_GUESTS:
                 self._counts_due = began + pause_after(self._ctx.elapsed() - began)
-        return _summarised(self._counts)
+        return _summarised(self._counts, _count_fetchable(self._ctx.database))
 
 
-def _summarised(counts: Mapping[Coverage, int]) -> GuestBackups:
+def _count_fetchable(db: Database) -> int:
+    """Count the spoiled snapshots that are older than the last off-site set."""
+    state = offsite.state(db)
+    if state is None or state.copied_at_us is None:
+        return 0
+    return snapshot_checks.count_spoiled_before(db, state.copied_at_us)
+
+
+def _summarised(counts: Mapping[Coverage, int], fetchable: int) -> GuestBackups:
     total = sum(counts.values()) - counts[Coverage.NO_DISK]
     parts = [f"{counts[Coverage.COVERED]} of {total} saved on schedule"]
     parts += [f"{counts[state]} {words}" for state, words in _SHORTFALLS.items() if counts[state]]
+    if fetchable:
+        parts.append(f"`fleet ctl offsite fetch` may bring back {counted(fetchable, 'damaged snapshot')}")
     return GuestBackups(
         summary=", ".join(parts) if total else "none has a disk",
         uncovered=counts[Coverage.UNCOVERED],
