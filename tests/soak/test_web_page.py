@@ -238,12 +238,12 @@ def test_deleted_guest_is_recreated(admin: As, page: Page) -> None:
     create(admin, "web", disk_gb=1, tags={"role": "db"})
     take_snapshot(admin, "web", "last")
     page.visit("snapshots/last")
-    page.activate("Recreate")
-    page.sees("still exists")
-    page.press("Escape")
+    page.sees("New instance")
+    assert "Recreate" not in page.texts("button")
     admin.delete("/instances/web").raise_for_status()
     wait_until(lambda: admin.get("/instances/web").status_code == 404, seconds=60, what="the delete")
 
+    page.sees("Recreate")
     act(page, "Recreate", "gets all its settings back", "role")
 
     wait_for_texts(page, ".title .badge", "running")

@@ -365,6 +365,8 @@ class Snapshot(Record):
     sha256: str | None
     stored_bytes: int  # what it has added to the store
     chain_bytes: int  # with the files of the snapshots that it builds on
+    needed_by_others: bool  # then a delete does not free all its files
+    instance_exists: bool  # also as a recreated one
     spoiled: bool
     damaged_files: list[DamagedFile]  # only from `get` and `verify`
     verifying: bool

@@ -4,12 +4,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, BinaryIO
 
-from fleet.client.errors import UnexpectedResponse
 from fleet.client.routes import with_query
 from fleet.client.session import Session
 from fleet.disk_stream.chain import Chain
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
-from fleet.disk_stream.stored_file import DamagedDisk, StoredFile
+from fleet.disk_stream.stored_file import StoredFile
 
 
 class ChainExport:
@@ -18,19 +17,15 @@ class ChainExport:
         self._snapshot_path = snapshot_path
         self._disk = disk
 
-    def write(self, output: BinaryIO, name: str, on_progress: Callable[[int, int], object]) -> None:
-        """Write one whole qcow2, whose blocks have all matched their sums. `on_progress` gets blocks done and all."""
+    def write(self, output: BinaryIO, on_progress: Callable[[int, int], object]) -> None:
+        """Write one whole qcow2, or raise DamagedDisk. `on_progress` gets the blocks that are done, and all."""
         stored = self._session.get(f"{self._snapshot_path}/files", disk=self._disk)
-        try:
-            chain = Chain([self._file(file) for file in stored["chain"]], self._file(stored["sums"]))
-            total_blocks = chain.count_blocks()
-            writer = Qcow2Writer(chain.disk_bytes, output.write)
-            for done_blocks, (index, block) in enumerate(chain.blocks(), 1):
-                writer.write_block(index, block)
-                on_progress(done_blocks, total_blocks)
-        except DamagedDisk as error:
-            remedy = "`fleet snapshot verify` names the file"
-            raise UnexpectedResponse(f"snapshot {name} is damaged: {error}; {remedy}") from None
+        chain = Chain([self._file(file) for file in stored["chain"]], self._file(stored["sums"]))
+        total_blocks = chain.count_blocks()
+        writer = Qcow2Writer(chain.disk_bytes, output.write)
+        for done_blocks, (index, block) in enumerate(chain.blocks(), 1):
+            writer.write_block(index, block)
+            on_progress(done_blocks, total_blocks)
         header = writer.finish()
         output.seek(0)
         output.write(header)

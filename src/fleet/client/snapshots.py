@@ -128,19 +128,32 @@ class Snapshots:
         query = {"disk": None if disk.name == ROOT else disk.name}
         self._session.download(with_query(f"{_path(snapshot)}/disk", query), write)
         if digest.hexdigest() != disk.sha256:
-            problem = f"its SHA-256 is {digest.hexdigest()}, not {disk.sha256}"
-            raise UnexpectedResponse(f"snapshot {snapshot.name} is damaged: {problem}")
+            raise self._report_damage(snapshot, f"its SHA-256 is {digest.hexdigest()}, not {disk.sha256}")
         return digest.hexdigest()
 
     def _join_chain(
         self, snapshot: Snapshot, disk: SnapshotDisk, output: io.BufferedRandom, report: Callable[[int], object]
     ) -> str:
         from fleet.client.snapshot_export import ChainExport  # noqa: PLC0415 - commands start faster without zstd
+        from fleet.disk_stream.stored_file import DamagedDisk  # noqa: PLC0415
 
         export = ChainExport(self._session, _path(snapshot), disk.name)
-        export.write(output, snapshot.name, lambda done, total: report(disk.size_bytes * done // total))
+        try:
+            export.write(output, lambda done, total: report(disk.size_bytes * done // total))
+        except DamagedDisk as error:
+            raise self._report_damage(snapshot, str(error)) from None
         output.seek(0)
         return hashlib.file_digest(output, "sha256").hexdigest()
+
+    def _report_damage(self, snapshot: Snapshot, problem: str) -> UnexpectedResponse:
+        """Have the snapshot verified, because the API cannot see what a download has found. Return the error."""
+        remedy = f"fleet verifies it now, and `fleet snapshot show {snapshot.uuid}` then names the file"
+        try:
+            if not snapshot.verifying:  # the admin's request would make it begin again
+                self.verify(snapshot)
+        except ClientError:
+            remedy = f"`fleet snapshot verify {snapshot.uuid}` names the file"
+        return UnexpectedResponse(f"snapshot {snapshot.name} is damaged: {problem}; {remedy}")
 
     def check_import(self, name: str, **options: Unpack[ImportOptions]) -> None:
         """Raise what an import would be refused with now, whatever its files."""

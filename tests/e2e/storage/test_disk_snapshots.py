@@ -144,6 +144,7 @@ def test_deleted_guest_returns_after_a_rebuild(worker: None, served: Served, fle
     before = done("instance show web")
     done("snapshot create web --name last --wait")
     assert "still exists" in fleet("instance", "recreate", "--snapshot", "last").err
+    assert fleet("snapshot", "show", "last", "--json").json["instance_exists"]
     copy = done("instance create copy --namespace ci --snapshot last --wait")
     assert any("fleet instance recreate --snapshot ci/last" in warning for warning in copy["warnings"])
     done("instance delete web --wait")
@@ -163,7 +164,9 @@ def test_deleted_guest_returns_after_a_rebuild(worker: None, served: Served, fle
     assert "web would get all its settings back" in fleet("instance", "recreate", "--snapshot", "last", "--dry-run").out
     with Client(served.url, key=served.admin_key) as client:
         assert client.instances.preview_recreate("last").placement.fits
+        assert not client.snapshots.get("last").instance_exists
         accepted = client.instances.recreate("last", idempotency_key="once")
+        assert client.snapshots.list()[0].instance_exists
         assert client.instances.recreate("last", idempotency_key="once").raw == accepted.raw
         after = accepted.wait().raw
 

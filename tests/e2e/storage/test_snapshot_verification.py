@@ -8,7 +8,7 @@ import pytest
 
 from fleet.client import Client, Snapshot
 from fleet.trial.control_plane import LocalControlPlane
-from tests.servers import free_port
+from tests.servers import free_port, wait_until
 from tests.support.api.served import Fleet, Names
 from tests.support.programs.browser import open_page
 from tests.support.rigs.chains import flip_a_bit
@@ -49,6 +49,32 @@ def test_command_finds_damage_in_a_parent_and_its_repair(
 
     flip_a_bit(served.store / base.uuid / "disk.qcow2")
     assert fleet("snapshot", "verify", child.name).code == 0
+
+
+@pytest.mark.parametrize("damage", ["full copy altered", "full copy missing", "sums altered"])
+def test_export_that_meets_damage_has_it_verified(
+    fleet: Fleet, served: SimpleNamespace, chain: list[Snapshot], tmp_path: Path, damage: str
+) -> None:
+    base, child = chain
+    exported = base
+    if damage == "full copy altered":
+        flip_a_bit(served.store / base.uuid / "disk.qcow2")
+    elif damage == "full copy missing":
+        (served.store / base.uuid / "disk.qcow2").unlink()
+    else:
+        exported = child
+        flip_a_bit(served.store / child.uuid / "disk.sums")
+
+    assert fleet("snapshot", "export", exported.uuid, str(tmp_path / "out.qcow2")).code != 0
+
+    wait_until(lambda: fleet("snapshot", "show", exported.uuid, "--json").json["spoiled"], seconds=60, what="damage")
+
+
+def test_delete_says_whether_the_files_stay(fleet: Fleet, chain: list[Snapshot]) -> None:
+    base, child = chain
+
+    assert "its files stay" in fleet("snapshot", "delete", base.uuid).err
+    assert "its files stay" not in fleet("snapshot", "delete", child.uuid).err
 
 
 def test_button_shows_the_damaged_file(served: SimpleNamespace, chain: list[Snapshot], tmp_path: Path) -> None:

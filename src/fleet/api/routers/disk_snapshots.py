@@ -1,7 +1,7 @@
 """`/snapshots`, and the routes that take a snapshot of an instance and restore one."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
@@ -30,7 +30,8 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileId, RangeCount, RangeOffset, streamed
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.instance_queries import identities
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
@@ -132,6 +133,8 @@ class SnapshotAnswer(ResponseModel):
     sha256: NullIfEmpty
     stored_bytes: int = Field(description="Of its own files: what it has added to the store")
     chain_bytes: int = Field(description="Of all files that it needs, with those of the snapshots that it builds on")
+    needed_by_others: bool = Field(description="Later snapshots or an off-site run keep its files after a delete")
+    instance_exists: bool = Field(description="Its instance, or a recreated one, is not deleted; so no recreate works")
     spoiled: bool = Field(description="A verification has found damage in a file that it needs")
     damaged_files: list[DamagedFile] = Field(description="Those files; empty in a list")
     verifying: bool = Field(description="A requested verification is waiting or running")
@@ -158,16 +161,31 @@ class DiskFilesAnswer(ResponseModel):
     sums: StoredFileAnswer | None = Field(description="The sums of the disk's blocks; an import has none")
 
 
-def answer_of(snapshot: DiskSnapshot, damaged: Sequence[verification.DamagedFile] = ()) -> SnapshotAnswer:
+def answer_of(
+    snapshot: DiskSnapshot,
+    damaged: Sequence[verification.DamagedFile] = (),
+    *,
+    held_uuids: Collection[str] = (),
+    living_uuids: Collection[str] = (),
+) -> SnapshotAnswer:
     contents = snapshot.disk_contents
     disks = [HeldDisk.of(disk, **asdict(contents[disk.name])) for disk in snapshot.disks]
     return SnapshotAnswer.of(
         snapshot,
         disks=disks,
         imported=snapshot.is_imported,
+        needed_by_others=snapshot.uuid in held_uuids,
+        instance_exists=snapshot.instance_uuid in living_uuids,
         verifying=snapshot.verify_requested_at_us is not None,
         damaged_files=[DamagedFile.of(file) for file in damaged],
     )
+
+
+def _describer(ctx: Context, snapshots: Sequence[DiskSnapshot]) -> partial[SnapshotAnswer]:
+    """Return `answer_of` for these snapshots, with what other tables say about them."""
+    held_uuids = snapshot_holds.held_among(ctx.database, [snapshot.uuid for snapshot in snapshots])
+    living_uuids = identities.living_among(ctx.database, {snapshot.instance_uuid for snapshot in snapshots})
+    return partial(answer_of, held_uuids=held_uuids, living_uuids=living_uuids)
 
 
 UNNAMED: Final = SnapshotBody()
@@ -267,7 +285,7 @@ def list_snapshots(
     scope = _scope(ctx, caller, query.namespace)
     instances = None if query.instance is None else _instances_meant(ctx, caller, query.instance, scope)
     found = disk_snapshots.listing(db, scope, query.limit + 1, instances=instances, before=query.position())
-    return query.page(found, answer_of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
+    return query.page(found, _describer(ctx, found), lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
 
 
 @router.get("/snapshots/{snapshot}", operation_id="snapshot_show", responses=errors(404, 409))
@@ -277,7 +295,8 @@ def show_snapshot(
 ) -> SnapshotAnswer:
     """Show a snapshot."""
     found = find_snapshot(ctx, caller, snapshot, namespace)
-    return answer_of(found, verification.damaged_files(ctx.database, found))
+    describe = _describer(ctx, [found])
+    return describe(found, verification.damaged_files(ctx.database, found))
 
 
 @router.post(
@@ -326,7 +345,8 @@ async def export_snapshot(
     catalogue.require_ready(found)
     content = catalogue.content_of(found, disk)
     reading.require_whole_files(found, [disk], "upgrade the client, and use `fleet snapshot export`")
-    file = await run_sync(DiskSnapshotStore(ctx.settings).open, found, found.part_of(disk), limiter=_exports)
+    store = DiskSnapshotStore(ctx.settings)
+    file = await run_sync(reading.open_whole, ctx.database, store, found, disk, limiter=_exports)
     response = streamed(Download(file, content.size_bytes), _exports)
     stem = f"{found.name}-{disk}" if found.holds_data_disks else found.name
     response.headers["Content-Disposition"] = f'attachment; filename="{stem}.qcow2"'

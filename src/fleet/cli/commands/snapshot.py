@@ -138,13 +138,18 @@ def verify(
 
 @app.command()
 def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
-    """Delete a snapshot, or cancel its import. Disks that were made from it do not need it."""
+    """Delete a snapshot, or cancel its import. Disks that were made from it do not need it.
+
+    Files that later snapshots build on stay in the store, and count against the limits.
+    """
     found = find_snapshot(cli, snapshot, namespace, question="Delete it?")
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
         cli.output.text(f"snapshot {found['name']} is deleted")
     else:
         cli.output.record(found | {"state": "deleted"})
+    if cli.output.is_human and found.get("needed_by_others"):
+        note("its files stay, and count against the limits, while later snapshots or an off-site run need them")
 
 
 @app.command()

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Collection
 from contextlib import closing
+from typing import BinaryIO
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
@@ -30,6 +31,14 @@ def read_range(
     try:
         with store_errors(), closing(store.open(owner, part)) as file:
             return os.pread(file.fileno(), len(span), span.start)
+    except Conflict:
+        verification.suspect(db, snapshot)
+        raise
+
+
+def open_whole(db: Database, store: DiskSnapshotStore, snapshot: DiskSnapshot, disk_name: str) -> BinaryIO:
+    try:
+        return store.open(snapshot, snapshot.part_of(disk_name))
     except Conflict:
         verification.suspect(db, snapshot)
         raise

@@ -13,9 +13,9 @@ import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, copyable, facts, notice, warningsOf, when } from "../ui/widgets.js";
 import { openStop } from "./instance.js";
+import { actionButton, refusalOf } from "./offer.js";
 
 const RANGE_BYTES = 8 * 2 ** 20; // the most that the API sends at once
-import { actionButton, refusalOf } from "./offer.js";
 
 export function takeSnapshotButton(instance) {
   const { uuid, name, state, data_disks: disks } = instance;
@@ -107,11 +107,15 @@ function restore(snapshot) {
   };
 }
 
-async function checkedFile(name, work, { size_bytes: bytes, sha256: digest }, fetchFile) {
+async function checkedFile({ uuid, name }, work, { size_bytes: bytes, sha256: digest }, fetchFile) {
   const file = await fetchFile(transferStep(work, "Downloading", bytes));
   const found = await sha256(file, transferStep(work, "Checking", bytes));
-  if (found !== digest) throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs.` });
-  return file;
+  if (found === digest) return file;
+  const remedy = await post(`/snapshots/${uuid}/verify`).then(
+    () => "fleet verifies it now.",
+    () => "Have it verified.",
+  );
+  throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs. ${remedy}` });
 }
 
 async function inRanges(path, bytes, { signal, onProgress }) {
@@ -123,15 +127,17 @@ async function inRanges(path, bytes, { signal, onProgress }) {
   return new Blob(ranges);
 }
 
-async function wholeDisk({ uuid, name }, disk, work) {
+async function wholeDisk(snapshot, disk, work) {
+  const { uuid } = snapshot;
   const { chain } = await request("GET", `/snapshots/${uuid}/files?disk=${disk}`);
   if (chain.length === 1) {
-    return checkedFile(name, work, chain[0], (step) => transfer("GET", `/snapshots/${uuid}/disk?disk=${disk}`, step));
+    const path = `/snapshots/${uuid}/disk?disk=${disk}`;
+    return checkedFile(snapshot, work, chain[0], (step) => transfer("GET", path, step));
   }
   const files = [];
   for (const stored of chain) {
     const path = `/snapshots/${uuid}/files/${stored.id}?disk=${disk}`;
-    files.push(await checkedFile(name, work, stored, (step) => inRanges(path, stored.size_bytes, step)));
+    files.push(await checkedFile(snapshot, work, stored, (step) => inRanges(path, stored.size_bytes, step)));
   }
   return joinChain(files);
 }
@@ -176,11 +182,15 @@ export const verifyButton = (snapshot) =>
   may("POST /snapshots/{snapshot}/verify") &&
   button("Verify", () => openAction(verify(snapshot)));
 
-const remove = ({ uuid, name }) => ({
+const remove = ({ uuid, name, needed_by_others: isNeeded }) => ({
   title: `Delete snapshot ${name}`,
   confirm: "Delete snapshot",
   danger: true,
-  preview: () => notice("warn", "You cannot undo this. Disks that were made from the snapshot do not need it."),
+  preview: () => [
+    notice("warn", "You cannot undo this. Disks that were made from the snapshot do not need it."),
+    isNeeded &&
+      el("p", "Its files stay, and count against the limits, while later snapshots or an off-site run need them."),
+  ],
   async run() {
     await request("DELETE", `/snapshots/${uuid}`);
     if (route().path.startsWith("snapshots/")) go("snapshots");
@@ -216,6 +226,8 @@ function recreate(snapshot) {
   };
 }
 
+const canRecreate = ({ imported, spoiled, instance_exists: exists }) => !imported && !spoiled && !exists;
+
 /** `kind` is the class of the buttons. */
 export function snapshotActions(snapshot, kind = "") {
   const opener = (dialog) => () => openAction(dialog(snapshot));
@@ -223,7 +235,7 @@ export function snapshotActions(snapshot, kind = "") {
   if (snapshot.state !== "ready") return snapshot.imported && deleteButton; // An import has no operation to cancel.
   return [
     may("POST /instances/{uuid}/restore") && button("Restore", opener(restore), kind),
-    !snapshot.imported && may("POST /instances/recreate") && button("Recreate", opener(recreate), kind),
+    canRecreate(snapshot) && may("POST /instances/recreate") && button("Recreate", opener(recreate), kind),
     may("POST /instances") && button("New instance", () => createFrom(snapshot), kind),
     mayExport() && snapshot.disks.length === 1 && exportButton(snapshot, snapshot.disks[0], kind),
     deleteButton,

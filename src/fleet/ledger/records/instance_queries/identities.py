@@ -10,6 +10,8 @@
 All instances of an identity have one namespace, whose row orders the recreates.
 """
 
+from collections.abc import Collection
+
 from sqlalchemy import Connection
 
 from fleet.ledger.backup import loading
@@ -27,6 +29,11 @@ from fleet.names import qualified
 
 _COLUMNS = f"SELECT i.uuid, i.namespace, i.name, i.state, {is_gone('i.uuid')} AS is_gone FROM instances i"
 BEARERS = Sql(f"{_COLUMNS} WHERE i.uuid = :identity UNION ALL {_COLUMNS} WHERE i.identity_uuid = :identity")
+IDENTITIES = Sql("SELECT uuid, identity_uuid FROM instances WHERE uuid IN :uuids AND identity_uuid IS NOT NULL")
+LIVING = Sql("""
+    SELECT uuid FROM instances WHERE uuid IN :identities AND state <> 'deleted'
+    UNION SELECT identity_uuid FROM instances WHERE identity_uuid IN :identities AND state <> 'deleted'
+""")
 SUCCESSOR = Sql("""
     SELECT later.namespace, later.name FROM instances i
     JOIN instances later ON later.identity_uuid = COALESCE(i.identity_uuid, i.uuid) AND later.state <> 'deleted'
@@ -66,6 +73,16 @@ def reserve(conn: Connection, new: NewInstance) -> None:
     assert new.request.identity is not None
     namespaces.TOUCH.run(conn, name=new.namespace)
     require_free(conn, new.request.identity.uuid)
+
+
+def living_among(source: Source, uuids: Collection[str]) -> set[str]:
+    """Return the instances that are not deleted, or that live on as a recreated instance."""
+    if not uuids:
+        return set()
+    identity_of = {uuid: uuid for uuid in uuids}
+    identity_of |= {row["uuid"]: row["identity_uuid"] for row in IDENTITIES.all(source, uuids=uuids)}
+    living = set(LIVING.scalars(source, identities=set(identity_of.values())))
+    return {uuid for uuid, identity in identity_of.items() if identity in living}
 
 
 def successor(source: Source, uuid: str) -> str | None:

@@ -38,6 +38,7 @@ DROP_OTHER_CHAINS = Sql("""
 """)
 HELD_BY = Sql("SELECT DISTINCT snapshot_uuid FROM snapshot_holds WHERE holder = :holder [AND disk = :disk]")
 IS_HELD = Sql("SELECT 1 FROM snapshot_holds WHERE snapshot_uuid = :uuid LIMIT 1")
+HELD_AMONG = Sql("SELECT DISTINCT snapshot_uuid FROM snapshot_holds WHERE snapshot_uuid IN :uuids")
 RENEW = Sql("UPDATE snapshot_holds SET expires_at = {now} + :lasts_us WHERE holder = :holder AND expires_at > {now}")
 RELEASE = Sql("DELETE FROM snapshot_holds WHERE holder = :holder")
 
@@ -85,6 +86,10 @@ def held_by(db: Database, holder: str, disk_name: str | None = None) -> list[str
 
 def is_held(db: Database, uuid: str) -> bool:
     return IS_HELD.first(db, uuid=uuid) is not None
+
+
+def held_among(db: Database, uuids: Collection[str]) -> set[str]:
+    return set(HELD_AMONG.scalars(db, uuids=uuids)) if uuids else set()
 
 
 def renew(db: Database, holder: str, seconds: int) -> bool:
