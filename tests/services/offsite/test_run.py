@@ -67,6 +67,17 @@ def test_silent_server_is_given_up(offsite, monkeypatch):
     assert "hunter2" not in refusal
 
 
+def test_manual_run_that_hangs_ends_and_frees_the_lease(offsite, site, monkeypatch):
+    monkeypatch.setattr(run, "RUN_SECONDS_MAX", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        offsite.configure(RESTIC_REPOSITORY=f"rest:http://127.0.0.1:{silent.getsockname()[1]}/")
+
+        assert "has not ended within" in offsite.refusal("run")
+
+    assert "has not ended within" in conditions(site)["offsite_failed"].sentence
+    assert leases.holder_of(site.db, run.LEASE) is None
+
+
 @pytest.mark.parametrize("password", ["hunter2%zz", "hunter2/x"])
 def test_address_that_restic_cannot_parse_keeps_its_password(offsite, password):
     offsite.configure(RESTIC_REPOSITORY=f"rest:http://ann:{password}@127.0.0.1:1/")

@@ -13,8 +13,8 @@ import signal
 import subprocess
 import tempfile
 import threading
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -50,6 +50,26 @@ class Restic:
         self._environment = inherited | dict(variables)
         credentials = _PASSWORD_IN_ADDRESS.search(variables.get("RESTIC_REPOSITORY", ""))
         self._address_password = credentials[1] if credentials else None
+
+    @contextmanager
+    def within(self, seconds: float) -> Iterator[None]:
+        """End the running command when this time is over, and fail. Every later command fails too."""
+        is_over = threading.Event()
+
+        def expire() -> None:
+            is_over.set()
+            self.stop.set()
+
+        timer = threading.Timer(seconds, expire)
+        timer.start()
+        try:
+            yield
+        except ResticFailed as error:
+            if not is_over.is_set():
+                raise
+            raise ResticFailed(f"it has not ended within {seconds / 3600:g} hours ({error.detail})") from None
+        finally:
+            timer.cancel()
 
     def create_repository(self) -> None:
         self._run("init", seconds_max=OPEN_SECONDS_MAX)

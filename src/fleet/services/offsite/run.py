@@ -40,6 +40,7 @@ from fleet.telemetry import get_logger, logged_errors
 LEASE: Final = leases.JOB + "offsite"
 LEASE_SECONDS: Final = 300
 RENEW_SECONDS = 30.0
+RUN_SECONDS_MAX = 3 * 86_400  # like the unit's limit; a restic that hangs would keep the lease and the holds for ever
 TURN_SECONDS = 30.0
 TURNS_MAX: Final = 2400  # 20 hours, so that the timer's next night finds the unit ended
 SAME_NIGHT_US: Final = 3_600_000_000  # the timers of two hosts fire within this time
@@ -107,7 +108,8 @@ class OffsiteRun:
 
     def _run(self, lease: LeaderLease) -> OffsiteSet:
         try:
-            made = self._copy_and_tidy(lease)
+            with self.restic.within(RUN_SECONDS_MAX):
+                made = self._copy_and_tidy(lease)
         except (FleetError, OSError) as error:
             offsite.record(self.db, lease, host=self.host, failure=str(error))
             raise
