@@ -13,6 +13,7 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
 from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
@@ -96,6 +97,15 @@ def test_watch_leaves_a_copy_with_room_alone(driver: LibvirtHypervisor) -> None:
     def check() -> None:
         assert UUID in driver.served_domains()
         assert not driver.end_copy_without_room(UUID)
+
+    assert copied(driver, UUID, first=check).keys() == {ROOT}
+
+
+def test_guest_that_lacked_room_before_is_still_copied(driver: LibvirtHypervisor, monkeypatch) -> None:
+    def check() -> None:
+        assert not driver.end_copy_without_room(UUID)
+
+    monkeypatch.setattr(full_pool, "waits_for_room", lambda *_: True)
 
     assert copied(driver, UUID, first=check).keys() == {ROOT}
 

@@ -73,6 +73,15 @@ def driver(libvirt_host, host_packages, tiny_image, tmp_path, monkeypatch):
         remove_domains(libvirt.open(libvirt_host.uri))
 
 
+@pytest.fixture(params=["shown", "hidden"])
+def limit(request, monkeypatch):
+    """The pool's size can stand for a quota that the free space does not show."""
+    if request.param == "hidden":
+        monkeypatch.setattr(snapshot, "free_bytes", lambda _folder: 2**50)
+        monkeypatch.setattr(snapshot, "require_room", lambda *_: None)
+
+
+@pytest.mark.usefixtures("limit")
 def test_worker_ends_the_job_even_if_its_reader_is_stuck(driver):
     def stay_stuck() -> None:
         wait_until(lambda: UUID not in driver.served_domains(), seconds=SECONDS_MAX, what="the end of the job")
@@ -85,6 +94,7 @@ def test_worker_ends_the_job_even_if_its_reader_is_stuck(driver):
     assert [path for path in (driver.folder / UUID).iterdir() if path.is_dir()] == []
 
 
+@pytest.mark.usefixtures("limit")
 def test_guest_runs_on_although_the_worker_is_frozen(driver, libvirt_host, tmp_path, monkeypatch):
     def is_paused() -> bool:
         return driver.domains()[0].paused_by is PauseReason.IO_ERROR

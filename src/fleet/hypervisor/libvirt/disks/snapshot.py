@@ -10,7 +10,8 @@ A backup job of libvirt makes QEMU serve the disks of one moment on a socket, fr
 | read | the job, which blocks migrations and fills its scratch files | aborts it |
 
 QEMU pauses a guest if its scratch file has no room. So the worker ends the job before a pool is full. `sf-resources`
-does the same a little later, for a worker that is dead or frozen (`agent/scratch_watch.py`).
+does the same a little later, for a worker that is dead or frozen (`agent/scratch_watch.py`). The free space
+may not show a quota, so both also end the job, and resume the guest, once QEMU has paused it for lack of room.
 """
 
 import errno
@@ -46,6 +47,9 @@ SOCKETS_FOLDER: Final = "snapshot-sockets"  # in BLOBS_PATH
 SOCKET_PREFIX: Final = "libvirt-"
 HEADROOM_BYTES: Final = 256 * 2**20  # for what the guest overwrites between two looks at the free space
 WATCH_SECONDS: Final = 0.1
+PAUSE_WATCH_SECONDS: Final = 0.5  # each look is a call to libvirt
+PAUSED_MARK: Final = "was-paused"  # in the transit folder: the guest lacked room before the copy, which may rescue it
+SCRATCH_CONTENT: Final = "the blocks that the guest overwrites during the snapshot"
 ABORT_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.05
 
@@ -88,19 +92,25 @@ class DiskExport:
 
         def require_scratch_room() -> None:
             for pool in pools:
-                content = f"the blocks that the guest overwrites during the snapshot, in pool {pool}"
+                content = f"{SCRATCH_CONTENT}, in pool {pool}"
                 require_room(self.transit.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
 
         try:
             with file_errors("the disk cannot be copied"):
                 self.transit.begin(pools)
                 require_scratch_room()
+                if full_pool.waits_for_room(self.link, self.uuid):
+                    (self.transit.folder() / PAUSED_MARK).touch()
                 raise_if_cancelled(cancelled)
                 begin = partial(self._begin, disks=disks)
                 seconds = DISK_CALL_SECONDS + self.freeze_seconds
                 moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = firmware.read_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
-            with self._watching(require_scratch_room), self._reading(moment, names, cancelled) as clients:
+            with (
+                self._watching(require_scratch_room, WATCH_SECONDS),
+                self._watching(self._require_unpaused, PAUSE_WATCH_SECONDS),
+                self._reading(moment, names, cancelled) as clients,
+            ):
                 yield DiskCopyOut(disks=clients, variables=variables, frozen=moment.frozen)
             self._end_job()
         finally:
@@ -115,7 +125,10 @@ class DiskExport:
     def end_if_out_of_room(self, reserved_bytes: int) -> bool:
         """Return whether a job was ended. Its files stay for `discard`, and a worker that runs comes first."""
         folders = self.link.call(self._scratch_folders)
-        if all(free_bytes(folder) - reserved_bytes >= HEADROOM_BYTES // 2 for folder in folders):
+        if not folders:
+            return False
+        has_room = all(free_bytes(folder) - reserved_bytes >= HEADROOM_BYTES // 2 for folder in folders)
+        if has_room and not self._has_paused_guest():
             return False
         self._give_up_scratch_space()
         return True
@@ -130,6 +143,8 @@ class DiskExport:
             in_thread("end-backup", self._end_job)
         else:
             self._end_job()
+            if self._has_paused_guest():  # after the last look of a watch
+                full_pool.resume_after_scratch(self.link, self.uuid)
             for uuid in (self.uuid, reader_uuid(self._reader_name)):
                 with suppress(OSError):  # a QEMU that ends during its job leaves it, as every reader does
                     self._socket_of(uuid).unlink()
@@ -191,8 +206,20 @@ class DiskExport:
             ET.SubElement(element, "scratch", file=str(self.transit.new_path(".scratch.qcow2", disk.pool)))
         return ET.tostring(backup, encoding="unicode")
 
+    def _has_paused_guest(self) -> bool:
+        """Whether the guest has run out of room since the copy began. If libvirt does not say, the next look will."""
+        try:
+            is_waiting = full_pool.waits_for_room(self.link, self.uuid)
+        except HypervisorError:
+            return False
+        return is_waiting and not (self.transit.folder() / PAUSED_MARK).exists()
+
+    def _require_unpaused(self) -> None:
+        if self._has_paused_guest():
+            raise refused(f"a pool or its quota has no room for {SCRATCH_CONTENT}")
+
     @contextmanager
-    def _watching(self, require_scratch_room: Callable[[], None]) -> Iterator[None]:
+    def _watching(self, require_scratch_room: Callable[[], None], interval_seconds: float) -> Iterator[None]:
         """End the job before its scratch files fill a pool, for QEMU would then fail the guest's writes.
 
         This needs a thread, because the reader may wait for the API for minutes.
@@ -202,7 +229,7 @@ class DiskExport:
 
         def watch() -> None:
             try:
-                while not has_ended.wait(WATCH_SECONDS):
+                while not has_ended.wait(interval_seconds):
                     with file_errors("the free space for the snapshot is unknown", transient=True):
                         require_scratch_room()
             except HypervisorError as shortage:

@@ -30,6 +30,13 @@ def has_room_again(link: LibvirtConnection, uuid: str, limit: TimeLimit) -> bool
         return False
 
 
+def waits_for_room(link: LibvirtConnection, uuid: str) -> bool:
+    """Whichever file had no room: a disk, a network disk, or a snapshot's scratch file."""
+    if link.is_stalled(uuid):
+        return False
+    return bool(link.on_domain(uuid, partial(_lacks_room, link.libvirt), GUEST_SECONDS, lane=Lane.GUEST))
+
+
 def resume(link: LibvirtConnection, uuid: str) -> None:
     _resume_if(link, uuid, has_paused)
 
