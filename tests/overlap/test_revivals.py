@@ -207,3 +207,38 @@ def test_disk_that_has_moved_since_the_backup_is_not_passed_over(world, move, pl
 
     revive(world, rebuild=True)
     assert settle_and_check(world) == {"a": "running on n1"}
+
+
+@pytest.fixture
+def old_copy(world):
+    """Node n1 is removed, and n2 has a root disk of its guest."""
+    root = instance(world).disks[0]
+    copy = world.nodes["n1"].host.file(world.uuids["a"], root)
+    do(world, "reinstall n1; power_off n1; remove_lost n1")
+    world.nodes["n2"].host.put_file(world.uuids["a"], root, copy)
+    return copy
+
+
+def test_copy_on_another_node_counts_only_if_the_operator_says_so(world, old_copy):
+    (blocked,) = revive(world)
+    assert (blocked.state, "node n2 has a copy of" in blocked.note) == ("blocked", True), blocked
+
+    (revival,) = revive(world, disks_on="n2")
+    recover(world)
+
+    assert revival.disks["root"] == "kept"
+    assert (instance(world).state, instance(world).node) == ("running", "n2")
+    assert_kept({"root": old_copy.history}, histories(world, "n2"))
+
+
+def test_copy_that_is_given_up_is_not_overwritten(world, old_copy):
+    (blocked,) = revive(world, rebuild=True)
+    assert "is never overwritten" in blocked.note
+
+    do(world, "node n3 4; pool n3 nfs")
+    (revival,) = revive(world, rebuild=True)
+    recover(world)
+
+    assert (revival.disks["root"], revival.disks["data"]) == ("restored", "kept")
+    assert (instance(world).state, instance(world).node) == ("running", "n3")
+    assert histories(world, "n2")["root"] == old_copy.history

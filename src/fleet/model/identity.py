@@ -14,6 +14,12 @@ class Identity(StrictModel):
     renews_network: bool = Field(default=False, description="The network settings on its disk are outdated")
 
 
+def first_uuid(uuid: str, request: StoredRequest) -> str:
+    """Return the uuid of the first instance that was this machine."""
+    identity = request.get("identity")
+    return uuid if identity is None else str(identity["uuid"])
+
+
 def cloud_init_id(uuid: str, request: StoredRequest) -> str:
     """Return the instance-id of a guest's seed. Only a new id makes every cloud-init renew the network at once."""
     identity = request.get("identity")

@@ -511,6 +511,9 @@ def restore_guests(
     *,
     node: Annotated[list[str] | None, node_option("Only the guests of this node; can be repeated")] = None,
     snapshot: Annotated[str | None, Option(help="For one instance: use this snapshot, not the last good one")] = None,
+    disks_on: Annotated[
+        str | None, Option("--disks-on", metavar="NODE", help="Use this node's copies; for guests of a removed node")
+    ] = None,
     rebuild: Annotated[bool, Option("--rebuild", help="Make disks anew that no snapshot has; needs INSTANCE")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only list what would happen to each guest and disk")] = False,
     exit_code: ExitCode = False,
@@ -533,6 +536,8 @@ def restore_guests(
         raise Misused("--snapshot needs exactly one instance")
     if rebuild and not instances:
         raise Misused("--rebuild gives up data, so it needs the names of the instances")
+    if disks_on is not None and not instances:
+        raise Misused("--disks-on needs the names of the instances")
     with _control_context(config) as control:
         database = control.database
         ctx = replace(bootstrap.with_parts(settings_of(config), database, control.wake, {}), ask=control.ask)
@@ -544,6 +549,7 @@ def restore_guests(
             nodes=node or (),
             snapshot=snapshot,
             rebuild=rebuild,
+            disks_on=disks_on,
             dry_run=dry_run,
             by=operator(),
         )

@@ -9,7 +9,8 @@ A restore makes each instance *unconfirmed*, and each node's survey due. `servic
 | `open`   | has shown a rival or a newer record, and is asked again     | the instances of its rivals           |
 | NULL     | agrees with the ledger, or was never in question            | no instance                           |
 
-A *rival* is a domain that runs, or has a newer record, on a node that has no charge for it.
+A *rival* is a domain that runs, or has a newer record, on a node that has no charge for it. A recreated guest
+that the ledger lacks is a rival too, of the instances that were this machine before.
 """
 
 from collections.abc import Collection, Sequence

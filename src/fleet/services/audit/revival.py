@@ -22,6 +22,7 @@ from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.model.disk_actions import DiskAction
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Busy, Conflict, DatabaseUnavailable, FleetError, WorkerUnavailable
+from fleet.model.identity import first_uuid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
@@ -69,6 +70,7 @@ class Order:
     nodes: Collection[str] = ()
     snapshot: str | None = None  # in place of the last good one
     rebuild: bool = False
+    disks_on: str | None = None  # the node whose copies count, for the guest of a removed node
     dry_run: bool = False
     by: str = ""
 
@@ -141,7 +143,10 @@ def _revive(ctx: Context, instance: InstanceView, census: Census, stray_disks: S
         )
         snapshot = _snapshot_for(ctx, instance, order)
         refusals = []
-        for choice in revival_placement.choices(ctx, instance, census):
+        choices = revival_placement.choices(
+            ctx, instance, census, disks_on=order.disks_on, gives_up_copies=order.gives_up_copies
+        )
+        for choice in choices:
             disks = revival_disks.plan_disks(instance, choice.surviving, snapshot, rebuild=order.rebuild)
             revival = replace(revival, disks=disks.by_name(), snapshot=disks.snapshot_name)
             if not order.gives_up_copies:
@@ -191,7 +196,12 @@ def _require_gone(db: Database, instance: InstanceView, census: Census) -> None:
     clean_ups = [other for other in operations.all_open(db, instance.uuid) if other.kind is OperationKind.CLEAN]
     if any(clean_up.is_put_back for clean_up in clean_ups):
         raise Busy("the disks that an evacuation has set aside must be put back first")
-    for node in census.domains:
+    identity = first_uuid(instance.uuid, instance.request)
+    for node, domains in census.domains.items():
+        for other in domains.values():
+            if first_uuid(other.uuid, other.request) == identity and other.uuid != instance.uuid:
+                problem = f"node {node} has the same machine as instance {other.uuid}, and it must not run twice"
+                raise Conflict(f"{problem}; run `fleet ctl rebuild-ledger`, and delete the older of the two")
         if census.domain_on(node, instance.uuid) is None:
             continue
         if any(clean_up.node == node for clean_up in clean_ups):

@@ -5,15 +5,19 @@
 | has its charge, within limits   | that node, without a new admission                                            |
 | admits it                       | that node, whatever the rules of the instance say                             |
 | refuses it                      | any node that shares each disk that has survived, unless the guest is pinned  |
-| was removed                     | any node that sees all the disks that some node sees                          |
+| was removed                     | any node that sees the disks on that node's storages, and no other copy       |
+
+A copy in any other place may be from an earlier stay of the guest, or newer than a restored ledger. So the operator
+decides whether it counts, and it is never overwritten.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, pool_identities
+from fleet.ledger.nodes import last_samples, node_registry, pool_identities
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
@@ -24,11 +28,13 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.storage_pools import pools_in
+from fleet.names import qualified
 from fleet.services.audit.missing_guests import Census
 from fleet.services.base.context import Context
 from fleet.services.base.features import feature_refusal
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
+from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.scheduling.reschedule import original_request
 
 
@@ -40,15 +46,20 @@ class Choice:
     surviving: frozenset[str]
 
 
-def choices(ctx: Context, instance: InstanceView, census: Census) -> Iterator[Choice]:
+def choices(
+    ctx: Context, instance: InstanceView, census: Census, *, disks_on: str | None, gives_up_copies: bool
+) -> Iterator[Choice]:
     """Yield the best choice first. The nodes of a later choice are asked only if the caller goes on."""
     db = ctx.database
     cleaning = {other.node for other in operations.all_open(db, instance.uuid) if other.kind is OperationKind.CLEAN}
     pools = {disk.pool for disk in instance.disks}
     home = node_registry.get(db, instance.node or "")
     if home is None:
-        yield _without_home(ctx, instance, witnesses(ctx, instance, census, pools, but=cleaning))
+        nodes = witnesses(ctx, instance, census, pools, but=cleaning)
+        yield _without_home(ctx, instance, nodes, disks_on, gives_up_copies=gives_up_copies)
         return
+    if disks_on not in {None, home.name}:
+        raise Conflict(f"--disks-on is for the guest of a removed node; move the disks to its node {home.name}")
     if home.name in cleaning:
         raise Busy(f"node {home.name} must first remove an older copy of the guest")
     _require_pools(home, pools)
@@ -84,14 +95,58 @@ def witnesses(
     return nodes
 
 
-def _without_home(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) -> Choice:
+def _without_home(
+    ctx: Context, instance: InstanceView, nodes: Sequence[NodeView], disks_on: str | None, *, gives_up_copies: bool
+) -> Choice:
     seen = _ask_all(ctx, instance, nodes)
-    surviving = frozenset[str]().union(*seen.values())
-    complete = [node for node in nodes if seen[node.name] == surviving]
+    shared = _disks_shared_with_home(ctx.database, instance, nodes)
+    surviving = frozenset(disk for name, disks in seen.items() for disk in disks & shared[name])
+    doubtful = {name: disks - shared[name] for name, disks in seen.items()}
+    if disks_on is not None:
+        if not doubtful.get(disks_on):
+            raise Conflict(f"node {disks_on} has no other copy of its disks, or cannot take the guest")
+        nodes = [node for node in nodes if node.name == disks_on]
+        surviving |= doubtful.pop(disks_on)
+    holders = [name for name, disks in doubtful.items() if disks - surviving]
+    if holders and not gives_up_copies:
+        raise Conflict(_ways_with_copy(instance, holders, doubtful))
+    complete = [node for node in nodes if seen[node.name] >= surviving]
     if not complete:
-        holders = ", ".join(name for name, disks in seen.items() if disks)
-        raise Conflict(f"its disks have survived on different nodes ({holders}); copy them to one node")
-    return Choice(complete, surviving)
+        places = ", ".join(name for name, disks in seen.items() if disks)
+        raise Conflict(f"its disks are on different nodes ({places}); copy them to one, and name that with --disks-on")
+    free = [node for node in complete if not doubtful.get(node.name)]
+    if not free:
+        places = ", ".join(node.name for node in complete)
+        problem = f"each node that could take it ({places}) has another copy of a disk, which is never overwritten"
+        raise Conflict(f"{problem}; move that copy out of its pool; `fleet storage leftovers` has the path")
+    return Choice(free, surviving)
+
+
+def _disks_shared_with_home(db: Database, instance: InstanceView, nodes: Sequence[NodeView]) -> dict[str, set[str]]:
+    """Return, by node, the disks whose pool is there the same storage as it was on the removed node."""
+    last = last_samples.read(db, instance.node or "")
+    at_home = _storages_in(last.sample.metrics) if last else set()
+    shared = {}
+    for node in nodes:
+        pools = {pool for pool, _ in at_home & migration.storages_of(db, node.node_id).items()}
+        shared[node.name] = {disk.name for disk in instance.disks if disk.pool in pools}
+    return shared
+
+
+def _storages_in(metrics: Mapping[str, Any]) -> set[tuple[str, str]]:
+    storages = {name: pool.storage for name, pool in pools_in(metrics).items()}
+    storages[DEFAULT_POOL] = metrics.get("storage") or ""
+    return {(pool, storage) for pool, storage in storages.items() if storage}
+
+
+def _ways_with_copy(instance: InstanceView, holders: Sequence[str], doubtful: Mapping[str, Collection[str]]) -> str:
+    copies = "; ".join(f"node {name} has a copy of {in_words(sorted(doubtful[name]))}" for name in holders)
+    command = f"fleet ctl restore-guests {qualified(instance.namespace, instance.name)}"
+    return (
+        f"{copies}, outside the storages of its node {instance.node}. That data may be older or newer than its "
+        f"snapshot; `fleet storage leftovers` shows its age. Use it with `{command} --disks-on NODE`, "
+        f"or go on without it with `{command} --snapshot NAME` or `{command} --rebuild`"
+    )
 
 
 def _able_nodes(ctx: Context, census: Census, pools: Collection[str], but: Collection[str | None]) -> list[NodeView]:

@@ -17,13 +17,14 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.surveys import Expectation, SurveyedNode, SurveyState
+from fleet.ledger.records.instance_queries import identities
 from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.newer_record import is_later
 from fleet.model.node import NodeState
 from fleet.services.base.context import Context
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
-from fleet.services.operations.node.node_queries import ask_domains
+from fleet.services.operations.node.node_queries import ask_whole_domains
 from fleet.telemetry import get_logger
 
 POLL_SECONDS: Final = 5.0
@@ -70,7 +71,7 @@ def is_rival(domain: Domain, expected: Expectation) -> bool:
 
 def _domains_of(ctx: Context, node: SurveyedNode) -> list[Domain] | None:
     try:
-        return ask_domains(ctx, node.node_id, node.name)
+        return ask_whole_domains(ctx, node.node_id, node.name, measures=False)
     except (WorkerUnavailable, Conflict):
         return None
 
@@ -89,8 +90,8 @@ def _record(db: Database, node: SurveyedNode, domains: list[Domain]) -> None:
     for domain in domains:
         expected = expectations.get(domain.uuid)
         if expected is None:
-            continue
-        if is_rival(domain, expected):
+            rivals += identities.replaced_by(db, domain)
+        elif is_rival(domain, expected):
             rivals.append(domain.uuid)
         elif expected.is_recorded and is_later(domain.record, expected.revision):
             has_newer_record = True  # its worker offers it

@@ -23,6 +23,7 @@ from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.surveys import SurveyState
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import NewInstance
+from fleet.model.domain import Domain
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.names import qualified
@@ -89,6 +90,17 @@ def successor(source: Source, uuid: str) -> str | None:
     """Return the name of the instance that is this machine now. Only a ledger that has lost a delete has both."""
     row = SUCCESSOR.first(source, uuid=uuid)
     return None if row is None else qualified(row["namespace"], row["name"])
+
+
+def replaced_by(source: Source, domain: Domain) -> list[str]:
+    """Return the uuids of the instances that are the same machine as a recreated guest which the ledger lacks."""
+    identity = domain.request.get("identity")
+    if identity is None or not domain.owned:
+        return []
+    bearers = BEARERS.all(source, identity=identity["uuid"])
+    if any(row["uuid"] == domain.uuid for row in bearers):
+        return []
+    return [row["uuid"] for row in bearers if row["state"] != InstanceState.DELETED]
 
 
 def _problem(instance: str, state: str) -> str:

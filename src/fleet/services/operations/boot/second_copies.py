@@ -2,7 +2,7 @@
 
 | finding                                    | a start, a create or an evacuation | other work that boots the guest |
 |--------------------------------------------|------------------------------------|---------------------------------|
-| another node has a rival                   | fails                              | fails                           |
+| a node has a rival                         | fails                              | fails                           |
 | the guest was deleted and recreated        | fails                              | fails                           |
 | another node has not answered              | waits                              | fails                           |
 | the reconciler has not seen the load yet   | waits                              | fails                           |
@@ -44,8 +44,10 @@ def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
         return Objection(f"{problem}; run `fleet instance delete {instance.uuid}`", is_final=True)
     if not surveys.is_unconfirmed(db, instance.uuid):
         return None
-    others = [node for node in surveys.unfinished(db) if node.node_id != instance.node_id]
-    for node in others:
+    unfinished = surveys.unfinished(db)
+    others = [node for node in unfinished if node.node_id != instance.node_id]
+    # A rival on its own node is its successor, or else its own domain, which a rebuild has just recorded there.
+    for node in unfinished if lacks_guest else others:
         if instance.uuid in node.rivals:
             problem = f"node {node.name} has a newer copy of the guest than the ledger knows, as after a restore"
             remedy = "the admin can record that with `fleet ctl rebuild-ledger`, or evacuate that node if it is dead"

@@ -107,20 +107,21 @@ def ask_domain(ctx: NodeAccess, node_id: int, node: str, uuid: str) -> Domain | 
 
 
 def ask_whole_domains(
-    ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None
+    ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None, measures: bool = True
 ) -> list[Domain]:
-    """Return all domains with their real disk sizes and their requests. Those can be large, so it answers in pages.
+    """Return all domains with their requests. Those can be large, so it answers in pages.
 
+    With `measures`, the node reads the real sizes of the disks.
     With `adopt` (`uuid`, `name`, `namespace`), the node first marks that domain as fleet's.
     """
-    page = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "after": "", "disks": True}, _DomainsAnswer)
+    page = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "after": "", "disks": measures}, _DomainsAnswer)
     domains = list(page.domains)
     for _ in range(PAGES_MAX):
         if not page.has_more:
             return domains
         if not page.domains:
             break
-        question = {"node": node, "adopt": None, "after": domains[-1].uuid, "disks": True}
+        question = {"node": node, "adopt": None, "after": domains[-1].uuid, "disks": measures}
         page = ask_node(ctx, node_id, question, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
