@@ -7,7 +7,10 @@ from fleet.disk_stream.nbd import Extent
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BLOCK_BYTES, SUM_BYTES, ZERO_SUM, SumsReader, SumsWriter, block_count, sum_of
 
-READ_BLOCKS: Final = 64
+# QEMU allocates a buffer for each read. glibc maps fresh pages for it, which triples QEMU's processor time, until a
+# larger buffer has been freed (M_MMAP_THRESHOLD in mallopt(3)). So the reads get shorter after the first long read.
+LONG_READ_BLOCKS: Final = 64
+READ_BLOCKS: Final = 32
 HOLE_BLOCKS: Final = 2**14  # in one step
 
 
@@ -36,7 +39,7 @@ def copy_blocks(
     disk: ReadableDisk, file: Qcow2Writer, sums: SumsWriter, parent: SumsReader | None = None
 ) -> Iterator[Step]:
     """Copy the disk in short steps, and yield after each. Without a parent, the file is a full copy."""
-    buffer = memoryview(bytearray(READ_BLOCKS * BLOCK_BYTES))
+    buffer = memoryview(bytearray(LONG_READ_BLOCKS * BLOCK_BYTES))
     for run in _runs(disk):
         offset = run.first * BLOCK_BYTES
         end = min(disk.size_bytes, offset + run.blocks * BLOCK_BYTES)
@@ -73,6 +76,7 @@ def _runs(disk: ReadableDisk) -> Iterator[_Run]:
     """Cover the disk with runs of whole blocks."""
     next_block = 0
     offset = 0
+    read_blocks = LONG_READ_BLOCKS
     while offset < disk.size_bytes:
         for extent in disk.extents(offset):
             offset += extent.size_bytes
@@ -81,8 +85,9 @@ def _runs(disk: ReadableDisk) -> Iterator[_Run]:
                 end_block = block_count(disk.size_bytes)
             else:
                 end_block = offset // BLOCK_BYTES if extent.is_zero else block_count(offset)
-            blocks_max = HOLE_BLOCKS if extent.is_zero else READ_BLOCKS
             while next_block < end_block:
-                blocks = min(blocks_max, end_block - next_block)
+                blocks = min(HOLE_BLOCKS if extent.is_zero else read_blocks, end_block - next_block)
                 yield _Run(next_block, blocks, extent.is_zero)
                 next_block += blocks
+                if not extent.is_zero and blocks == LONG_READ_BLOCKS:
+                    read_blocks = READ_BLOCKS

@@ -107,6 +107,19 @@ def test_holes_are_not_read():
     assert disk.read_bytes == BLOCK_BYTES
 
 
+def test_reads_get_shorter_after_the_first_long_read_so_that_qemu_reuses_its_buffer():
+    disk = MemoryDisk(bytearray(13 * MIB), random.Random(1))
+    disk.extents = lambda _offset: [
+        Extent(MIB, is_zero=False),
+        Extent(4 * MIB, is_zero=True),
+        Extent(8 * MIB, is_zero=False),
+    ]
+    reads = []
+    disk.read_into = lambda offset, buffer: reads.append((offset // MIB, len(buffer) // MIB))
+    copy_of(disk, None)
+    assert reads == [(0, 1), (5, 4), (9, 2), (11, 2)]
+
+
 def test_memory_does_not_grow_with_the_disk():
     class LargeDisk:
         """It has one block of data in each 512 MiB."""
