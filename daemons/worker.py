@@ -10,7 +10,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from fleet import bootstrap
-from fleet.agent import clean_stop
+from fleet.agent import allocator, clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.attach import Consoles
 from fleet.agent.attempt import Heartbeat, WorkerContext
@@ -79,6 +79,7 @@ def _lease_seconds(text: str) -> float:
 
 
 def prepare(settings: Settings, given: argparse.Namespace) -> Callable[[str], Hypervisor]:
+    allocator.use_one_arena()
     if given.nodes or given.all_simulated:
         settings.require("DATABASE_URL")  # a token is valid for one node
     check_access(settings)
@@ -180,12 +181,17 @@ def _watch_blocks(settings: Settings, driver: Hypervisor, pools: Pools, stop: Ev
 
 def _watch_own_node(worker: WorkerContext, loop: Worker) -> Threads:
     reporter = Reporter(worker)
+
+    def after_operation() -> None:
+        reporter.hint(Hint.OPERATION)
+        allocator.trim()
+
     with logged_errors(_log, "nodes.unknown"):
         reporter.report.send()  # the node's id must not wait for libvirt
     loop.node_ids = reporter.report.node_ids
     loop.stalled = worker.stalled_operations
     loop.noticed = partial(reporter.hint, Hint.NOTICE)
-    loop.ended = partial(reporter.hint, Hint.OPERATION)
+    loop.ended = after_operation
     return {"reports": reporter.run}
 
 

@@ -1,6 +1,9 @@
 """The start of `sf-worker`."""
 
 import argparse
+import platform
+import subprocess
+import sys
 import threading
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,6 +12,7 @@ import pytest
 
 from daemons import worker
 from fleet.agent.api_client import NodeApiClient
+from fleet.agent.snapshot_pieces import PIECE_BYTES
 from fleet.config import load_settings
 from fleet.model.errors import ApiUnavailable
 from fleet.services.base.daemon import DaemonContext, Notifier
@@ -53,3 +57,36 @@ def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], s
 
     assert ended.value.code == 2
     assert "--lease-seconds" in capsys.readouterr().err
+
+
+# Like the idle threads of the worker's pool, each thread stays alive after its turn.
+THREADS_IN_TURN = """
+import argparse, pathlib, sys
+from concurrent.futures import ThreadPoolExecutor
+import psutil
+from daemons import worker
+from fleet.agent.snapshot_pieces import PIECE_BYTES
+from fleet.config import load_settings
+
+def send_pieces():
+    for _ in range(3):
+        piece = b"x" * PIECE_BYTES
+        del piece
+
+environ = {"FLEET_DATABASE_URL": "sqlite:///unused", "FLEET_BLOBS_PATH": sys.argv[1]}
+settings = load_settings(pathlib.Path(sys.argv[1], "config"), environ)
+worker.prepare(settings, argparse.Namespace(nodes=None, all_simulated=True, simulated=None))
+pools = [ThreadPoolExecutor(1) for _ in range(8)]
+for pool in pools:
+    pool.submit(send_pieces).result()
+    memory = psutil.Process().memory_info()
+    print(memory.rss - memory.shared)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc's allocator is tuned")
+def test_memory_does_not_grow_with_each_thread_that_has_sent_a_snapshot(tmp_path: Path) -> None:
+    output = subprocess.check_output([sys.executable, "-c", THREADS_IN_TURN, tmp_path], text=True)
+
+    private_bytes = [int(line) for line in output.splitlines()]
+    assert private_bytes[-1] - private_bytes[0] < 2 * PIECE_BYTES
