@@ -83,6 +83,8 @@ class Need:
     conda_package: str | None = None
     # For a package without a command: one of its files, relative to the root.
     file: str | None = None
+    # If not, even root only unpacks its packages, and none of their dependencies.
+    installs: bool = True
 
 
 MARIADB = Need(
@@ -226,6 +228,33 @@ XTERM = Need(
     serves="the test of the web console's terminal",
     file="usr/share/nodejs/xterm/lib/xterm.js",
 )
+NOVNC = Need(
+    name="noVNC",
+    commands=(),
+    packages=("novnc",),
+    override="FLEET_TEST_NOVNC",
+    serves="tests of the web console's screen",
+    file="usr/share/novnc/core/rfb.js",
+    installs=False,  # it depends on Node.js and on OpenStack's libraries
+)
+GRUB_DISC = Need(
+    name="GRUB's disc",
+    commands=(),
+    packages=("grub-rescue-pc",),
+    override="FLEET_TEST_GRUB_DISC",
+    serves="tests that boot a disc and type on its screen",
+    file="usr/lib/grub-rescue/grub-rescue-cdrom.iso",
+    installs=False,
+)
+MEMTEST_DISC = Need(
+    name="Memtest's disc",
+    commands=(),
+    packages=("memtest86+",),
+    override="FLEET_TEST_MEMTEST_DISC",
+    serves="tests of a screen that keeps changing",
+    file="usr/lib/memtest86+/memtest86+x64.iso",
+    installs=False,  # it would add itself to this machine's boot menu
+)
 OPENTOFU = Need(
     name="OpenTofu",
     commands=("tofu",),
@@ -282,6 +311,9 @@ SYSTEM_NEEDS = (
     SWTPM,
     CHROMIUM,
     XTERM,
+    NOVNC,
+    GRUB_DISC,
+    MEMTEST_DISC,
     OPENTOFU,
     RESTIC,
     GARAGE,
@@ -312,6 +344,8 @@ def find(need: Need) -> Program | Missing:
     if need is SHELLCHECK:
         command = "./dev check"
     remedy = f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}"
+    if not need.installs:
+        remedy = f"{command} unpacks it from the package {need.packages[0]}"
     if not shutil.which("apt-get"):
         remedy = f"install {need.name} from your distribution, or give its path in {need.override}"
     if need.conda_package:
@@ -400,13 +434,24 @@ def _get(needs: list[Need]) -> str:
     """Install or unpack. Return an error message, or "" on success."""
     if not shutil.which("apt-get"):
         return "no apt-get here, so nothing was installed"
+    problems = []
+    installable = [need for need in needs if need.installs]
+    if installable:
+        problems.append(_install_or_unpack(installable))
+    only_unpacked = [package for need in needs if not need.installs for package in need.packages]
+    if only_unpacked:
+        problems.append(_apt_unpack(only_unpacked, with_dependencies=False))
+    return "; ".join(filter(None, problems))
+
+
+def _install_or_unpack(needs: list[Need]) -> str:
     packages = [package for need in needs for package in need.packages]
     problem = "not root, so nothing was installed"
     if os.geteuid() == 0:
         problem = _apt_install(packages)
     if problem:
         unpackable = [package for need in needs if need.unpacks for package in need.packages]
-        problem = _apt_unpack(unpackable) if unpackable else problem
+        problem = _apt_unpack(unpackable, with_dependencies=True) if unpackable else problem
     return problem
 
 
@@ -426,8 +471,8 @@ def _apt_install(packages: list[str]) -> str:
         return _apt("update", "-qq") or _apt(*install, *packages)
 
 
-def _apt_unpack(packages: list[str]) -> str:
-    """Download and unpack the packages and their missing dependencies. Needs no root."""
+def _apt_unpack(packages: list[str], *, with_dependencies: bool) -> str:
+    """Download and unpack the packages, and on request their missing dependencies. Needs no root."""
     UNPACKED.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=UNPACKED) as name:
         folder = Path(name)
@@ -438,7 +483,7 @@ def _apt_unpack(packages: list[str]) -> str:
         except CannotRunHosts as error:  # the broken source may be one that these packages do not need
             problems.append(str(error))
         try:
-            apt.download(apt.would_install(*packages), folder)
+            apt.download(apt.would_install(*packages) if with_dependencies else packages, folder)
             for archive in sorted(folder.glob("*.deb")):
                 output(["dpkg-deb", "-x", str(archive), str(UNPACKED / "root")], APT_SECONDS_MAX)
         except CannotRunHosts as error:

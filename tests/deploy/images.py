@@ -29,6 +29,8 @@ PACKAGES = (
 OPTIONAL = (
     "bridge-utils curl dnsmasq-base ifupdown iptables keepalived mariadb-backup nftables node-xterm redis-sentinel"
 )
+# In the repository without its dependencies.
+ONLY_UNPACKED = "novnc"
 
 # Prints the entries of an apt repository for the packages in the current folder.
 INDEX = """\
@@ -45,6 +47,7 @@ mkdir -p "$1/srv/packages/partial"
 cd "$1/srv/packages"
 APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only -o Dir::Cache::archives="$PWD" \
     -o APT::Sandbox::User=root {PACKAGES} {OPTIONAL}
+APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download -qq -o APT::Sandbox::User=root {ONLY_UNPACKED}
 {INDEX} > Packages
 cp "$1/etc/apt/sources.list" debian.list
 """

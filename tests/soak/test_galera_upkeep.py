@@ -133,6 +133,7 @@ def roll_out(site):
         sf_node_disk_reservation_gb=0,
         sf_api_workers=1,
         sf_install_xterm=False,
+        sf_install_novnc=False,
         sf_settle_seconds=0,
         sf_mariadb_buffer_pool_mb=64,
         sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},

@@ -215,6 +215,7 @@ class ApiKeys:
     api_tls_key_file: str = key("", or_empty(_PATH), "the private key of API_TLS_CERT_FILE, without a passphrase")
     api_trusted_proxies: tuple[str, ...] = key("", _PROXIES, "proxies whose X-Forwarded-For header is trusted")
     xterm_path: str = key("/usr/share/nodejs/xterm", _PATH, "directory of xterm.js, for the web console's terminal")
+    novnc_path: str = key("", or_empty(_PATH), "directory of noVNC; not set: /usr/share/novnc, else /opt/sf/novnc")
     auth_secret: str = key(None, _SECRET, "signs the tokens; the same on all API machines", secret=True)
     metrics_token: str = key(None, _SECRET, "bearer token for /metrics; not set: none is required", secret=True)
     metrics_guests_max: int = key(

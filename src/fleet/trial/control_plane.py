@@ -42,7 +42,7 @@ from fleet.trial import simulated_provider
 from fleet.trial.embedded_ceph.cluster import POOL, EmbeddedCeph, holds_cluster
 from fleet.trial.embedded_ceph.programs import fetch_with_ceph
 from fleet.trial.embedded_hosts import nodes, power_switch
-from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_XTERM, fetch
+from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_NOVNC, UNPACKED_XTERM, fetch
 from fleet.trial.embedded_hosts.requirements import CannotRunHosts
 from fleet.trial.processes import Processes, StartFailed
 
@@ -240,6 +240,8 @@ class LocalControlPlane:
             own["FENCE_FILE"] = str(power_switch.write_fence_file(self.state))
         if self.packages and (self.packages / UNPACKED_XTERM).is_dir():
             own["XTERM_PATH"] = str(self.packages / UNPACKED_XTERM)
+        if self.packages and (self.packages / UNPACKED_NOVNC).is_dir():
+            own["NOVNC_PATH"] = str(self.packages / UNPACKED_NOVNC)
         write_shell_file(config, shared | own)
         self.progress("database: " + ("as given" if self.database_url else f"SQLite in {self.state}"))
         with closing(Database(shared["DATABASE_URL"])) as database:

@@ -70,7 +70,7 @@ class Served:
         self.config.write_text(
             f"DATABASE_URL={database_url}\nREDIS_URL={redis_url}\nADMIN_KEY_FILE={self.key_file}\n"
             f"API_PORT={self.port}\nAPI_WORKERS={workers}\nAUTH_SECRET={SECRET}\nNODE_NAME=control\n"
-            f"BLOBS_PATH={folder}/blobs\nXTERM_PATH={folder}/xterm\n"
+            f"BLOBS_PATH={folder}/blobs\nXTERM_PATH={folder}/xterm\nNOVNC_PATH={folder}/novnc\n"
             f"SNAPSHOTS_PATH={folder}/snapshots\nSNAPSHOTS_RESERVATION_GB=0\n"
         )
 

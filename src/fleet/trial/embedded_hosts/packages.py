@@ -1,4 +1,4 @@
-"""The distribution's packages with libvirt, QEMU, a kernel and xterm.js, unpacked into a folder and not installed."""
+"""The distribution's packages with libvirt, QEMU, a kernel, xterm.js and noVNC, unpacked and not installed."""
 
 import contextlib
 import hashlib
@@ -29,8 +29,10 @@ PROGRAMS: Final = (
 COMMANDS: Final = (*installed.COMMANDS, "redis-server")
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 BINDING: Final = "python3-libvirt"
-XTERM: Final = "node-xterm"
+# The part of the web console that each package draws. The browser needs none of their dependencies.
+FOR_WEB_CONSOLE: Final = {"node-xterm": "terminal", "novnc": "screen"}
 UNPACKED_XTERM: Final = "root/usr/share/nodejs/xterm"
+UNPACKED_NOVNC: Final = "root/usr/share/novnc"
 KERNELS: Final = ("linux-image-cloud-amd64", "linux-image-virtual")  # of Debian and of Ubuntu
 
 LOCK_SECONDS_MAX: Final = 1200  # the wait for another process that is fetching the packages
@@ -99,12 +101,13 @@ def fill(folder: Path, progress: Callable[[str], None], extras: Extras) -> None:
     programs, kernel = choose(apt, extras)
     progress(f"downloading {len(programs) + len(kernel)} packages, once")
     apt.download([*programs, *kernel], downloads)
-    try:
-        apt.download([XTERM], downloads)
-    except CannotRunHosts as error:  # the hosts run without it
-        progress(f"the web console has no terminal until you install {XTERM}: {error}")
-        for partial in downloads.glob(f"{XTERM}_*"):
-            partial.unlink()
+    for name, part in FOR_WEB_CONSOLE.items():
+        try:
+            apt.download([name], downloads)
+        except CannotRunHosts as error:  # the hosts run without it
+            progress(f"the web console has no {part} until you install {name}: {error}")
+            for partial in downloads.glob(f"{name}_*"):
+                partial.unlink()
     progress("unpacking them")
     for package in downloads.iterdir():
         target = "kernel" if package.name.partition("_")[0] in kernel else "root"

@@ -19,6 +19,10 @@
     - "'control' in group_names and sf_install_xterm | bool"
     - "'xterm' not in sf_found.stdout_lines and not ansible_check_mode"
 
+- name: Get noVNC
+  ansible.builtin.import_tasks: novnc.yml
+  when: "'control' in group_names and sf_install_novnc | bool and not ansible_check_mode"
+
 # A new id would lock the running daemons out of their files.
 - name: Keep the ids of an existing user
   when: sf_user_id is defined

@@ -138,6 +138,7 @@ sf_keys:
   - {key: API_TLS_KEY_FILE, kind: path, group: control}
   - {key: API_TRUSTED_PROXIES, kind: text, group: control}
   - {key: XTERM_PATH, kind: path, group: control}
+  - {key: NOVNC_PATH, kind: path, group: control}
   - {key: AUTH_SECRET, kind: secret, secret: true, group: control}
   - {key: METRICS_TOKEN, kind: secret, secret: true, group: control}
   - {key: METRICS_GUESTS_MAX, kind: whole, minimum: 0, maximum: 10000, group: control}
@@ -156,6 +157,7 @@ sf_switches:
   - {key: MANAGE_SERVICES, kind: flag}
   - {key: VALIDATE_CONFIG, kind: flag}
   - {key: INSTALL_XTERM, kind: flag}
+  - {key: INSTALL_NOVNC, kind: flag}
   - {key: FLEET_WHEEL, kind: required, required: "{{ sf_needs_wheel | default(true) }}"}
   - {key: USER_ID, kind: whole, minimum: 100, maximum: 999999999}
   - {key: BACKUP_PATH, kind: folder}

@@ -11,6 +11,8 @@ sf_extra_packages: []
 sf_venv_packages: [python3-venv]
 # Install the package node-xterm on the control hosts, for the web console's terminal.
 sf_install_xterm: true
+# Unpack the package novnc into /opt/sf/novnc on the control hosts, for the web console's screen.
+sf_install_novnc: true
 sf_supported_releases: [Debian 12, Debian 13, Ubuntu 24.04]
 # false in a root without a running systemd, such as an image being built: installed and enabled, not started.
 sf_manage_services: true
