@@ -5,8 +5,8 @@ there or by DHCP, and serves SSH on port 22 and a page on port 80. The ACPI powe
 formatted if it is empty and is mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as
 `/dev/disk/by-id/virtio-NAME`.
 
-The serial port has a root shell, and `service ssh stop|start` switches the SSH server. User data that starts with `#!`
-runs at each boot until it has once reached its end.
+The serial port and the screen each have a root shell, and `service ssh stop|start` switches the SSH server. User data
+that starts with `#!` runs at each boot until it has once reached its end.
 """
 
 import gzip
@@ -27,6 +27,8 @@ MODULES: Final = (
     "virtio_balloon",
     "virtio-rng",
     "isofs",
+    "i8042",
+    "atkbd",
     "evdev",
     "button",
     "pvpanic-mmio",
@@ -94,6 +96,8 @@ fi
 hostname "$name"
 echo "127.0.0.1 localhost $name" >/etc/hosts
 echo "<!doctype html><title>$name</title><h1>$name</h1><p>instance $uuid" >/www/index.html
+printf '\033[H\033[J\033[1m%s\033[m\ninstance %s\n\n%s' "$name" "$uuid" \
+  'This is a root shell. Try `ip addr`, `free` or `top`. Ctrl-Alt-Del reboots.' >/dev/tty1
 chmod -R go= /root
 if [ "$(head -c 2 /seed/user-data 2>/dev/null)" = '#!' ] && [ ! -e "/data/.user-data-ran.$uuid" ]; then
   cp /seed/user-data /run/user-data
@@ -220,6 +224,7 @@ esac
 """
 INITTAB: Final = """\
 ttyS0::respawn:-/bin/sh
+tty1::respawn:-/bin/sh
 ::respawn:/etc/ssh-server
 ::respawn:/bin/httpd -f -p 80 -h /www
 ::respawn:/bin/acpid -f
