@@ -34,6 +34,7 @@ from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import StoredRequest
+from fleet.model.virtual_hardware import VirtualHardware
 from fleet.storage.incoming import IncomingFile
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
@@ -63,6 +64,7 @@ class DomainSpec(HasRecord):
     boot: Image | None = None  # None: an empty disk, unless it has `own_disk`
     own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
     own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
+    discs: tuple[Image | None, ...] = ()  # by drive; None, or no entry: the drive is empty
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
     networks: tuple[str, ...] = ()  # empty: the node's first network
@@ -104,7 +106,13 @@ class DomainSpec(HasRecord):
     def firmware(self) -> Firmware:
         if self.own_disk:
             return self.own_firmware
-        return self.boot.firmware if self.boot else Firmware.BIOS
+        if self.boot is not None:
+            return self.boot.firmware
+        return self.virtual_hardware.firmware or Firmware.BIOS
+
+    @property
+    def virtual_hardware(self) -> VirtualHardware:
+        return VirtualHardware.of(self.request)
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import Any, ClassVar, Self
 
+from fleet.ledger.records.discs import DiscChange
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
@@ -235,6 +236,7 @@ class Plan:
     joins: Joins | None = None  # only with the first charge of a created instance
     operation: NewOperation | None = None
     disk_snapshot: DiskSnapshotChange | None = None
+    discs: tuple[DiscChange, ...] = ()
     task: TaskChange | None = None
     decision: DecisionRow | None = None
     events: tuple[Event, ...] = ()

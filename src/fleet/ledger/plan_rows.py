@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
-from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records import discs, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.snapshots import disk_snapshots
@@ -47,6 +47,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             position = disk_snapshots.change(batch, plan.disk_snapshot)
             if position is not None:
                 required[position] = "snapshot"
+        required |= _change_discs(batch, plan)
         if plan.task is not None:
             required[len(batch)] = "task"
             tasks.change(batch, plan.task)
@@ -55,6 +56,12 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
         for event in plan.events:
             events.record(batch, *event[:5], by=event.by)
     return required
+
+
+def _change_discs(batch: Batch, plan: Plan) -> dict[int, str]:
+    of_new_instance = plan.instance.disc_holds if plan.instance else ()
+    positions = [discs.change(batch, wanted) for wanted in (*of_new_instance, *plan.discs)]
+    return {position: "disc" for position in positions if position is not None}
 
 
 def _hold_owners(batch: Batch, plans: Sequence[Plan]) -> dict[int, str]:

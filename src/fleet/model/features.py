@@ -21,6 +21,7 @@ class Feature(StrEnum):
     REVIVE = "revive"  # makes a guest anew from the disks that it still has, and a snapshot
     ATTACH = "attach"
     RESCUE = "rescue"  # boots a guest from a temporary disk
+    DRIVES = "drives"  # gives a guest its `virtual_hardware`, and the discs in its drives
     HARD_REBOOT = "hard_reboot"
     RESTART = "restart"  # tells a crash or a panic from a shutdown
     SHUTDOWN_TIMEOUT = "shutdown_timeout"  # waits for a guest as long as asked, and reports a power cut

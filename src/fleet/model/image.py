@@ -1,4 +1,4 @@
-"""Images: a disk, or a kernel with its initramfs."""
+"""Images: a disk, a kernel with its initramfs, or a disc for a CD-ROM drive."""
 
 import hashlib
 import re
@@ -12,6 +12,7 @@ class ImageFormat(StrEnum):
     QCOW2 = "qcow2"
     RAW = "raw"
     KERNEL = "kernel"
+    ISO = "iso"
 
 
 class Firmware(StrEnum):

@@ -47,6 +47,7 @@ from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.stored_request import StoredRequest
 from fleet.model.supply import Need
+from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, Cdroms, VirtualHardware
 
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
@@ -211,6 +212,13 @@ class InstanceRequest(StrictModel):
         Field(default=0, description="The size of its huge pages, 2 or 1024; 0: ordinary memory")
     )
     image: Annotated[Text, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = ""
+    cdroms: Annotated[Cdroms, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = Field(
+        default_factory=list,
+        description='ISO images by drive; "" is an empty drive. Without `image` and `snapshot`, the root disk is blank',
+    )
+    virtual_hardware: Annotated[
+        VirtualHardware, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = DEFAULT_VIRTUAL_HARDWARE
     snapshot: Annotated[SnapshotName, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
         default="", description="Start with its disk, in place of an image; a uuid or name"
     )
@@ -414,11 +422,13 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("external")
     @classmethod
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
-        of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds")
+        of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds", "cdroms")
         of_its_host = ("dedicated", "huge_pages_mb", "data_disks", *LIMIT_FIELDS)
         given = [name for name in of_a_guest + of_its_host if info.data.get(name)]
         if info.data.get("pool", DEFAULT_POOL) != DEFAULT_POOL:
             given.append("pool")
+        if external and info.data.get("virtual_hardware", DEFAULT_VIRTUAL_HARDWARE).stored():
+            given.append("virtual_hardware")
         if external and given:
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
         if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
@@ -465,6 +475,10 @@ class InstanceRequest(StrictModel):
     @property
     def needs(self) -> tuple[Need, ...]:
         return (self.gpu_request.as_need(), *self.resource_needs) if self.gpus else self.resource_needs
+
+    @property
+    def has_chosen_hardware(self) -> bool:
+        return vars(self.virtual_hardware) != vars(DEFAULT_VIRTUAL_HARDWARE)
 
     @property
     def is_sleepy(self) -> bool:
@@ -604,8 +618,11 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.IDENTITY.value)
         if any(settings.filtered for settings in self.interfaces.values()):
             needed.add(Feature.FILTER.value)
-        if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
+        firmware = self.virtual_hardware.firmware or (self.image_needs and self.image_needs.firmware)
+        if firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
+        if self.cdroms or self.has_chosen_hardware:
+            needed.add(Feature.DRIVES.value)
         if self.restart is RestartPolicy.ON_FAILURE:
             needed.add(Feature.RESTART.value)
         if self.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:

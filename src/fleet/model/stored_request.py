@@ -20,6 +20,8 @@ class StoredRequest(TypedDict, total=False, closed=True):
     dedicated: bool
     huge_pages_mb: int
     image: str
+    cdroms: Sequence[str]
+    virtual_hardware: Mapping[str, Any]
     snapshot: str
     snapshot_every_seconds: int
     snapshot_keep: int

@@ -188,6 +188,7 @@ def _delete_instances(conn: Connection, values: Record) -> int:
         return 0
     uuids = DELETE_INSTANCES.scalars(conn, **values, uuids=uuids)
     _delete(conn, "instance_tags", "instance_uuid", uuids)
+    _delete(conn, "instance_discs", "instance_uuid", uuids)
     _delete(conn, "operations", "instance_uuid", uuids)
     return len(uuids)
 

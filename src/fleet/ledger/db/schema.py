@@ -372,8 +372,18 @@ table(
     column("created_at", Moment),
     column("removed_at", Moment, null=True),
     column("firmware", String(8), "bios", since=15),
+    column("is_iso", Boolean, "0", since=35),  # its `format` is then raw, which earlier releases can read
     unique_while("live_name", "name", "removed_at IS NULL"),
     since=10,
+)
+
+table(
+    "instance_discs",  # see `records/discs.py`
+    column("instance_uuid", Uuid, primary_key=True),
+    column("drive", Integer, primary_key=True, autoincrement=False),
+    column("operation_uuid", Uuid, primary_key=True),
+    column("image_id", Uuid, index=True),
+    since=35,
 )
 
 table(

@@ -8,14 +8,15 @@ from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
-from fleet.ledger.records import events
+from fleet.ledger.records import discs, events
 from fleet.ledger.records.requests import idempotency
 from fleet.model.arch import ARM64
 from fleet.model.errors import Conflict
-from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, ImageFile
+from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, ImageFile, ImageFormat
+from fleet.names import qualified
 
 GET = WideSelect(
-    """id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
+    """id, name, format, is_iso, arch, firmware, min_disk_gb, sha256, size_bytes, url,
     initrd_sha256, initrd_size_bytes, initrd_url, created_at, removed_at""",
     "FROM images WHERE live_name = :name",
 )
@@ -24,19 +25,21 @@ EVER_NAMED = Sql("SELECT * FROM images WHERE name = :name ORDER BY removed_at IS
 LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")
 LIST = Sql("SELECT * FROM images WHERE live_name > :after ORDER BY live_name LIMIT :limit")
 INSERT = Sql("""
-    INSERT INTO images (id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
+    INSERT INTO images (id, name, format, is_iso, arch, firmware, min_disk_gb, sha256, size_bytes, url,
         initrd_sha256, initrd_size_bytes, initrd_url, created_at)
-    VALUES (:id, :name, :format, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
+    VALUES (:id, :name, :format, :is_iso, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
         :initrd_sha256, :initrd_size_bytes, :initrd_url, {now})
 """)
 SAME_FILES = Sql("""
     SELECT id FROM images WHERE sha256 = :sha256 AND initrd_sha256 = :initrd_sha256 AND firmware = :firmware
+        AND is_iso = :is_iso
     ORDER BY removed_at IS NOT NULL
 """)
 # Nobody has removed this image, so its time is older than any file (`removal_times_us`).
 HIDE = Sql("UPDATE images SET name = :name, removed_at = 0 WHERE id = :id")
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
-_HAS_INSTANCE = "EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')"
+_HAS_INSTANCE = f"""(EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')
+    OR EXISTS (SELECT 1 FROM {discs.IN_USE} WHERE instance_discs.image_id = images.id))"""
 # A snapshot keeps the row of its image. It has the whole disk, so it needs the files only of a kernel.
 _NEEDS_FILES = f"(removed_at IS NULL OR format = 'kernel' OR {_HAS_INSTANCE})"
 # Read first and delete by key: a DELETE with this condition would lock rows that creates are writing.
@@ -87,6 +90,13 @@ def by_id(source: Source, image_id: str) -> Image | None:
     return next(map(from_kept, BY_ID.all(source, id=image_id)), None)
 
 
+def in_drives(source: Source, instance_uuid: str) -> tuple[Image | None, ...]:
+    """Return an instance's discs by drive, up to the last drive that has one."""
+    ids = discs.inserted_ids(source, instance_uuid)
+    drives = range(1, max(ids, default=0) + 1)
+    return tuple(by_id(source, ids[drive]) if drive in ids else None for drive in drives)
+
+
 def ever_named(db: Database, name: str) -> list[Image]:
     """Return the image with this name, and then the removed ones that had it, newest first."""
     return [from_kept(row) for row in EVER_NAMED.all(db, name=name)]
@@ -98,10 +108,9 @@ def listing(db: Database, limit: int, after: str = "") -> list[Image]:
 
 def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, by: str = "") -> Image:
     """Register an image and return it with its creation time. Raises `Conflict` if the name is taken."""
-    initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
 
     def work(conn: Connection) -> Image:
-        INSERT.run(conn, asdict(image), **asdict(image.file), **initrd)
+        INSERT.run(conn, _columns(image))
         _record(conn, "image added", image, by)
         row = BY_ID.one(conn, id=image.id)
         idempotency.keep(conn, keyed, row)
@@ -116,8 +125,7 @@ def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, b
 
 def remember(db: Database, image: Image) -> str:
     """Return the id of an image with these files. If the ledger has lost it, add it as a removed one."""
-    initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
-    values = {**asdict(image), **asdict(image.file), **initrd}
+    values = _columns(image)
 
     def work(conn: Connection) -> str:
         known: str | None = SAME_FILES.scalar(conn, **values)
@@ -145,14 +153,30 @@ def require_free(db: Database, name: str) -> None:
 
 
 def remove(db: Database, name: str, *, by: str = "") -> Image | None:
+    """Raises `Conflict` for an ISO that is in use."""
+
     def work(conn: Connection) -> Image | None:
         image = get(conn, name)
         if image is None or REMOVE.run(conn, id=image.id).rowcount == 0:
             return None
+        if image.format is ImageFormat.ISO:
+            _require_ejected(conn, image)
         _record(conn, "image removed", image, by)
         return image
 
     return db.unit_once(work, lambda conn, image: LOCK.scalar(conn, id=image.id) is None)
+
+
+def _require_ejected(conn: Connection, image: Image) -> None:
+    users = discs.users(conn, image.id)
+    if not users:
+        return
+    names = ", ".join(qualified(user.namespace, user.name) for user in users)
+    if len(users) == discs.USERS_SHOWN_MAX:
+        names += " and perhaps more"
+    problem = f"the ISO {image.name} is in a drive of {names}"
+    remedy = f"eject it first, as with `fleet instance cdrom eject {users[0].uuid}`"
+    raise Conflict(f"{problem}; {remedy}", state="in_use")
 
 
 def delete_unused(db: Database) -> int:
@@ -194,8 +218,18 @@ def from_kept(row: Record) -> Image:
     """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
     image = from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
+    if row.get("is_iso"):  # compat(0.4.0): its idempotency keys lack the column
+        image = replace(image, format=ImageFormat.ISO)
     # compat(0.1.0): it leaves the column at its default, but arm64 has no BIOS.
     return replace(image, firmware=Firmware.UEFI) if image.arch == ARM64 else image
+
+
+def _columns(image: Image) -> Record:
+    initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
+    is_iso = image.format is ImageFormat.ISO
+    # compat(0.4.0): its API could list no image at all if one had an unknown format.
+    stored_format = ImageFormat.RAW if is_iso else image.format
+    return {**asdict(image), **asdict(image.file), **initrd, "format": stored_format, "is_iso": is_iso}
 
 
 def _record(conn: Connection, message: str, image: Image, by: str) -> None:

@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, from_row, to_json
 from fleet.ledger.networks import addresses
+from fleet.ledger.records import discs
 from fleet.ledger.records.instance_queries import instance_search, watches
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instance_queries.instance_states import IS_PAUSED, IS_SLEEPING, STATE
@@ -35,6 +36,7 @@ from fleet.model.resources import Amounts
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import StoredRequest
+from fleet.model.virtual_hardware import VirtualHardware
 
 ERROR_CHARACTERS_MAX = 2000
 PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limit ends the page
@@ -230,6 +232,16 @@ class InstanceView:
         return with_root(self.disk_gb, self.data_disks, self.pool)
 
     @property
+    def virtual_hardware(self) -> VirtualHardware:
+        """What its guest has, or gets at its next start."""
+        return VirtualHardware.of(self.request)
+
+    @property
+    def cdroms(self) -> Sequence[str]:
+        """The names of its discs, by drive."""
+        return self.request.get("cdroms", ())
+
+    @property
     def hardware_options(self) -> dict[str, Any]:
         return {
             "dedicated": self.request.get("dedicated", False),
@@ -299,6 +311,14 @@ class NewInstance:
     descent: Descent = ()  # of its disk; empty: unknown
     disk_ids: DiskIds | None = None
     revision: int = 0
+    disc_ids: Mapping[int, str] = field(default_factory=dict)  # of the images in its drives, by drive
+
+    @property
+    def disc_holds(self) -> list[discs.Hold]:
+        return [
+            discs.Hold(instance_uuid=self.uuid, drive=drive, image_id=image_id)
+            for drive, image_id in self.disc_ids.items()
+        ]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -329,6 +349,7 @@ class InstanceChange:
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
     pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
     rate_limits: Mapping[str, int] | None = None  # by field of the request; likewise
+    cdroms: Sequence[str] | None = None  # likewise. It also gives the guest drives; the plan's `discs` must agree
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     disk_move: Mapping[str, Any] | None = None  # the fields of a `DiskMove`; empty: the move is over
@@ -443,6 +464,9 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
         patch["data_disks"] = as_stored(wanted.data_disks) or None
     if wanted.pool is not None:
         patch["pool"] = None if wanted.pool == DEFAULT_POOL else wanted.pool  # compat(0.3.0): it refuses the field
+    if wanted.cdroms is not None:
+        patch["cdroms"] = list(wanted.cdroms) or None
+        patch["virtual_hardware"] = {"drives": True}
     assert not patch or wanted.node_id is None, "SQLite would keep only one of the two changes of the request"
     disk["request_patch"] = to_json(patch) if patch else None
     if wanted.unconfirmed_disks is not None:

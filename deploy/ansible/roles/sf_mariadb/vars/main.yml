@@ -75,6 +75,7 @@ sf_mariadb_table_grants:
   # After lost writes, the reconciler records a guest, and with it a lost namespace or a stand-in for its image.
   images: {api: *all, reconciler: [SELECT, INSERT, UPDATE:name, UPDATE:removed_at]}
   instance_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
+  instance_discs: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instance_tags: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instances: {api: *no_delete, reconciler: *all}
   job_leases: {api: *no_delete, reconciler: []}

@@ -1,0 +1,109 @@
+"""The discs that instances use. `images.remove` refuses an ISO while one of its rows counts.
+
+| `operation_uuid` | the disc                    | the row counts                       |
+|------------------|-----------------------------|--------------------------------------|
+| empty            | is in the drive             | until the instance is deleted        |
+| an operation's   | is on its way to the drive  | while that operation is unfinished   |
+
+So no cancel, failure or loss of a node has to release a disc. A new use shares the lock on the image's row, which
+`images.remove` takes before it looks for users: of the two, the later one sees the other, and is refused.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.statements import Batch, Source, Sql
+
+USERS_SHOWN_MAX: Final = 5
+
+_IS_OPEN = """EXISTS (SELECT 1 FROM operations o
+    WHERE o.uuid = instance_discs.operation_uuid AND o.finished_at IS NULL)"""
+IN_USE: Final = f"""instance_discs JOIN instances i ON i.uuid = instance_discs.instance_uuid
+    AND i.state <> 'deleted' AND (instance_discs.operation_uuid = '' OR {_IS_OPEN})"""
+USERS = Sql(f"""
+    SELECT DISTINCT i.namespace, i.name, i.uuid FROM {IN_USE}
+    WHERE instance_discs.image_id = :image_id ORDER BY i.namespace, i.name LIMIT {USERS_SHOWN_MAX}
+""")
+HOLD = Sql("""
+    INSERT INTO instance_discs (instance_uuid, drive, operation_uuid, image_id)
+    SELECT :instance_uuid, :drive, :operation_uuid, id FROM images WHERE id = :image_id AND removed_at IS NULL {share}
+""")
+INSERT = Sql("""
+    INSERT INTO instance_discs (instance_uuid, drive, operation_uuid, image_id)
+    VALUES (:instance_uuid, :drive, '', :image_id)
+""")
+EMPTY = Sql(
+    "DELETE FROM instance_discs WHERE instance_uuid = :instance_uuid AND drive = :drive AND operation_uuid = ''"
+)
+FORGET_ENDED = Sql(f"""
+    DELETE FROM instance_discs WHERE instance_uuid = :instance_uuid AND operation_uuid <> '' AND NOT {_IS_OPEN}
+""")
+INSERTED = Sql("SELECT drive, image_id FROM instance_discs WHERE instance_uuid = :uuid AND operation_uuid = ''")
+LOCK_NAMED = Sql("SELECT id FROM images WHERE live_name = :name AND is_iso = 1 {share}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hold:
+    """Keeps an ISO from being removed. If it is removed already, the plan ends as `Outdated("disc")`."""
+
+    instance_uuid: str
+    drive: int  # counts from 1
+    image_id: str
+    operation_uuid: str = ""  # that inserts it; empty: a new instance has it from the start
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Loaded:
+    """What a drive has from now on. The plan's `InstanceChange` must set `cdroms` to match."""
+
+    instance_uuid: str
+    drive: int
+    image_id: str | None  # None: the drive is empty
+
+
+DiscChange = Hold | Loaded
+
+
+@dataclass(frozen=True, slots=True)
+class User:
+    namespace: str
+    name: str
+    uuid: str
+
+
+def change(batch: Batch, wanted: DiscChange) -> int | None:
+    """Add the change to a batch. Return the position of the statement that must match a row, if there is one."""
+    drive = {"instance_uuid": wanted.instance_uuid, "drive": wanted.drive}
+    if isinstance(wanted, Loaded):
+        EMPTY.into(batch, drive)
+        if wanted.image_id is not None:
+            INSERT.into(batch, drive, image_id=wanted.image_id)
+        return None
+    if wanted.operation_uuid:
+        FORGET_ENDED.into(batch, drive)
+    position = len(batch)
+    HOLD.into(batch, drive, image_id=wanted.image_id, operation_uuid=wanted.operation_uuid)
+    return position
+
+
+def inserted_ids(source: Source, instance_uuid: str) -> dict[int, str]:
+    """Return the ids of the images in an instance's drives, by drive."""
+    return {row["drive"]: row["image_id"] for row in INSERTED.all(source, uuid=instance_uuid)}
+
+
+def users(source: Source, image_id: str) -> list[User]:
+    """Return the first few instances that use an ISO."""
+    return USERS.load(User, source, image_id=image_id)
+
+
+def follow_names(conn: Connection, instance_uuid: str, cdroms: Sequence[str]) -> None:
+    """Record the discs that a domain names, after the ledger has lost them. An unknown name leaves its drive empty."""
+    for drive in inserted_ids(conn, instance_uuid):
+        EMPTY.run(conn, instance_uuid=instance_uuid, drive=drive)
+    for drive, name in enumerate(cdroms, start=1):
+        image_id = LOCK_NAMED.scalar(conn, name=name) if name else None
+        if image_id is not None:
+            INSERT.run(conn, instance_uuid=instance_uuid, drive=drive, image_id=image_id)
