@@ -122,6 +122,7 @@ class Qcow2Reader:
             stored = memoryview(self._read(start, max(cluster.end for cluster in neighbours) - start))
             for cluster in neighbours:
                 yield cluster.number, self._decoded(cluster, stored[cluster.start - start : cluster.end - start])
+            del stored  # or it would stay during the next read
 
     def _decoded(self, cluster: Cluster, stored: memoryview) -> bytes:
         if cluster.is_compressed:  # the file may end inside its last sector
