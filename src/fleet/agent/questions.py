@@ -35,7 +35,7 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
     """`services/operations/node/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
         return {}
-    if "attach" in question and consoles is not None:
+    if ("attach" in question or "screen" in question) and consoles is not None:
         return consoles.attach(question)
     if ("load" in question or "node_load" in question) and blobs_path is not None:
         return _load(blobs_path, question)

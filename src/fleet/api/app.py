@@ -73,6 +73,7 @@ from fleet.api.tenant_view import TenantView
 from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
+from fleet.queue.pace import ScreenRates
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
 from fleet.services.conditions import of_servers
@@ -163,6 +164,8 @@ def create_app(
     app.state.group_throttle = CpuThrottle("groups that were refused", threads=2, counts_only_refusals=True)
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
+    app.state.open_screens = AttachedConsoles("screens open")
+    app.state.screen_rates = ScreenRates()
     return app
 
 

@@ -1,4 +1,4 @@
-"""Carries one attached console between its WebSocket and Redis. See docs/reference/console-protocol.md."""
+"""Carries one attached console or screen between its WebSocket and Redis. See docs/reference/console-protocol.md."""
 
 import asyncio
 import json
@@ -15,11 +15,13 @@ from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from fleet.model.errors import DatabaseUnavailable
 from fleet.queue.console import SKIPPED_COUNT, ConsoleChannel, Ending, Frame, Kind, SessionEnded
+from fleet.queue.pace import Pace
 from fleet.services.access.authentication import CACHE_SECONDS
 
 RECEIVE_SECONDS: Final = 0.25
 KEY_CHECK_SECONDS: Final = 0.8 * CACHE_SECONDS  # early enough that no key press waits for the check
 MESSAGE_PAUSE_SECONDS: Final = 0.005  # limits the frames that one client can cause
+SCREEN_BURST_SECONDS: Final = 0.1  # a key and the request for its picture are several messages
 STALL_SECONDS_MAX: Final = 60
 CLOSE_SECONDS_MAX: Final = 2
 
@@ -39,9 +41,20 @@ MALFORMED: Final = (status.WS_1011_INTERNAL_ERROR, "the node's worker sent a mal
 
 
 class ConsoleRelay:
-    """Four tasks; the first that raises SessionEnded ends all. Redis calls run in the session's own threads."""
+    """Four tasks; the first that raises SessionEnded ends all. Redis calls run in the session's own threads.
 
-    def __init__(self, websocket: WebSocket, channel: ConsoleChannel, key_is_valid: Callable[[], bool]) -> None:
+    A screen has `pause_after`, which gets the size of each frame of output, and returns seconds.
+    """
+
+    def __init__(
+        self,
+        websocket: WebSocket,
+        channel: ConsoleChannel,
+        key_is_valid: Callable[[], bool],
+        pause_after: Callable[[int], float] | None = None,
+    ) -> None:
+        self._pause_after = pause_after
+        self._input_pace = Pace(0 if pause_after is None else SCREEN_BURST_SECONDS)
         self._websocket = websocket
         self._channel = channel
         self._key_is_valid = key_is_valid
@@ -97,7 +110,7 @@ class ConsoleRelay:
                 part = data[: self._channel.room_bytes]
                 data = data[len(part) :]
                 await run_sync(self._channel.send, part, limiter=self._threads)
-            await anyio.sleep(MESSAGE_PAUSE_SECONDS)
+            await anyio.sleep(self._input_pace.spend(MESSAGE_PAUSE_SECONDS))
 
     async def _read_node(self) -> None:
         """Never waits for the client, so that Redis holds nothing back and the heartbeats continue."""
@@ -125,6 +138,8 @@ class ConsoleRelay:
             elif frame.payload:
                 await self._send({"type": "websocket.send", "bytes": frame.payload})
             if frame.payload:
+                if self._pause_after is not None:
+                    await anyio.sleep(self._pause_after(len(frame.payload)))
                 await run_sync(self._channel.acknowledge, len(frame.payload), limiter=self._threads)
             if self._channel.bytes_delivered > reported_bytes:
                 reported_bytes = self._channel.bytes_delivered

@@ -98,17 +98,18 @@ class ConsoleThreads:
 
 
 class AttachedConsoles:
-    """Counts the consoles of this process. Each holds up to three threads and two connections to Redis."""
+    """Counts the consoles or the screens of this process. Each holds up to three threads and two Redis connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, counted: str = "consoles attached") -> None:
+        self._counted = counted  # what a refusal calls them
         self._by_namespace: Counter[str] = Counter()
 
     @contextmanager
     def hold(self, caller: Caller) -> Iterator[None]:
         if self._by_namespace[caller.namespace] >= CONSOLES_OF_NAMESPACE_MAX:
-            raise RateLimited(f"the namespace has {CONSOLES_OF_NAMESPACE_MAX} consoles attached, which is the limit")
+            raise RateLimited(f"the namespace has {CONSOLES_OF_NAMESPACE_MAX} {self._counted}, which is the limit")
         if self._by_namespace.total() >= CONSOLES_MAX and not caller.is_admin:
-            raise RateLimited(f"this API process has {CONSOLES_MAX} consoles attached, which is the limit")
+            raise RateLimited(f"this API process has {CONSOLES_MAX} {self._counted}, which is the limit")
         self._by_namespace[caller.namespace] += 1
         try:
             yield

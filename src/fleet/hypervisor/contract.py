@@ -10,6 +10,7 @@ A method that needs a further storage pool raises StorageOffline while that is o
 A method that removes or replaces a disk on shared storage raises DISK_LOCKED while another process has a lock on it.
 """
 
+import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ from fleet.disk_stream.copy import ReadableDisk
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
+from fleet.model.display import NoScreen
 from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
 from fleet.model.hardware import NO_HARDWARE, Assignment
@@ -619,6 +621,10 @@ class Hypervisor(Protocol):
     def open_serial_port(self, uuid: str) -> SerialPort:
         """Open the port, and disconnect its present client; REFUSED if the guest does not run."""
         raise refused("a simulated instance has no serial port")
+
+    def open_screen(self, uuid: str) -> socket.socket | NoScreen:
+        """Connect to the guest's VNC server, which asks for no password; REFUSED if the guest does not run."""
+        return NoScreen.NO_DISPLAY
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         """Prepend the console log from the guest's previous node."""

@@ -20,6 +20,7 @@ class Feature(StrEnum):
     INCREMENTS = "increments"  # installs a disk that is stored as a chain of increments
     REVIVE = "revive"  # makes a guest anew from the disks that it still has, and a snapshot
     ATTACH = "attach"
+    SCREEN = "screen"  # serves a guest's display through VNC, takes screenshots, and presses keys
     RESCUE = "rescue"  # boots a guest from a temporary disk
     DRIVES = "drives"  # gives a guest its `virtual_hardware`, and the discs in its drives
     HARD_REBOOT = "hard_reboot"

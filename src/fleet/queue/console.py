@@ -27,12 +27,23 @@ from fleet.queue.jobs import queue_name
 
 INPUT_WINDOW_BYTES: Final = 4 * 1024
 OUTPUT_WINDOW_BYTES: Final = 64 * 1024
+SCREEN_INPUT_WINDOW_BYTES: Final = 64 * 1024
+SCREEN_OUTPUT_WINDOW_BYTES: Final = 512 * 1024
 HEARTBEAT_SECONDS: Final = 1.0
 SILENCE_SECONDS_MAX: Final = 15.0
 LAST_FRAMES_SECONDS: Final = 1.0  # the other end has left, but its last frames may still be on their way
 
 HEADER: Final = struct.Struct(">BQQ")
 SKIPPED_COUNT: Final = struct.Struct(">Q")
+
+
+class SessionKind(StrEnum):
+    """What a session carries. Its question has the guest's uuid under this key, so no worker mistakes a newer kind."""
+
+    SERIAL = "attach"
+    SCREEN = "screen"  # VNC
+    SCREENSHOT = "screenshot"
+    KEYS = "keys"
 
 
 class Kind(IntEnum):
@@ -104,21 +115,19 @@ class ConsoleChannel:
         self._listener = self._client.pubsub()  # type: ignore[no-untyped-call]
         try:
             with _redis_errors():
-                self._listener.subscribe(incoming.channel)
-                if self._listener.get_message(timeout=CONSUMER_SECONDS) is None:
-                    raise redis.TimeoutError("the subscription was not confirmed")
+                self._subscribe(incoming.channel)
         except SessionEnded:
             self.close()
             raise
 
     @classmethod
-    def of_api(cls, url: str, node_id: int, session: str) -> Self:
-        keys, screen = _directions(node_id, session)
+    def of_api(cls, url: str, node_id: int, session: str, kind: SessionKind = SessionKind.SERIAL) -> Self:
+        keys, screen = _directions(node_id, session, kind)
         return cls(url, incoming=screen, outgoing=keys)
 
     @classmethod
-    def of_worker(cls, url: str, node_id: int, session: str) -> Self:
-        keys, screen = _directions(node_id, session)
+    def of_worker(cls, url: str, node_id: int, session: str, kind: SessionKind = SessionKind.SERIAL) -> Self:
+        keys, screen = _directions(node_id, session, kind)
         return cls(url, incoming=keys, outgoing=screen)
 
     @property
@@ -151,12 +160,26 @@ class ConsoleChannel:
             # get_message() alone would apply the short timeout to the rest of a frame that has begun to arrive.
             has_data = self._listener.connection.can_read(timeout=seconds)
             message = self._listener.get_message(timeout=CONSUMER_SECONDS) if has_data else None
-        if message is not None and message["type"] == "message":
+        if (
+            message is not None
+            and message["type"] == "message"
+            and message["channel"].decode() == self._incoming.channel
+        ):
             self._give_up_at = time.monotonic() + SILENCE_SECONDS_MAX
             return self._unpack(message["data"])
         if not has_data and time.monotonic() >= self._give_up_at:
             raise SessionEnded(Ending.PEER_LOST)
         return None
+
+    def join(self, group: str) -> int:
+        """Return how many sessions of all processes are in the group now. Call it before the other end can send.
+
+        Redis counts the subscribers of the group's channel, so a session leaves with its connection.
+        """
+        channel = f"node:all:sessions:{group}"  # the API's account may use it, and no node's
+        with _redis_errors():
+            self._subscribe(channel)
+            return int(self._client.publish(channel, b""))
 
     def close(self, ending: Ending | None = None) -> None:
         """Tell the other end the `ending`, if that is still possible."""
@@ -165,6 +188,11 @@ class ConsoleChannel:
                 self.send(ending.encode(), Kind.END)
         self._listener.close()
         self._client.close()
+
+    def _subscribe(self, channel: str) -> None:
+        self._listener.subscribe(channel)
+        if self._listener.get_message(timeout=CONSUMER_SECONDS) is None:
+            raise redis.TimeoutError("the subscription was not confirmed")
 
     def _unpack(self, data: bytes) -> Frame:
         """Trust nothing in it: a node must not be able to fill the API's memory."""
@@ -189,10 +217,11 @@ class ConsoleChannel:
         return Frame(kind, payload)
 
 
-def _directions(node_id: int, session: str) -> tuple[_Direction, _Direction]:
+def _directions(node_id: int, session: str, kind: SessionKind) -> tuple[_Direction, _Direction]:
+    is_serial = kind is SessionKind.SERIAL
     return (
-        _Direction(input_channel(node_id, session), INPUT_WINDOW_BYTES),
-        _Direction(output_channel(node_id, session), OUTPUT_WINDOW_BYTES),
+        _Direction(input_channel(node_id, session), INPUT_WINDOW_BYTES if is_serial else SCREEN_INPUT_WINDOW_BYTES),
+        _Direction(output_channel(node_id, session), OUTPUT_WINDOW_BYTES if is_serial else SCREEN_OUTPUT_WINDOW_BYTES),
     )
 
 

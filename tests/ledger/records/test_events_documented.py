@@ -57,7 +57,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.sample import HARDWARE_PROBLEMS, SampleIn
-from fleet.queue.console import Ending
+from fleet.queue.console import Ending, SessionKind
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
@@ -532,11 +532,12 @@ def equipped(db: Database, folder: Path) -> None:
 
 
 def attached(db: Database) -> None:
-    ctx = replace(context(db), open_console=Mock(), ask=lambda *_: {})
+    ctx = replace(context(db), open_console=lambda *_: Mock(join=lambda _group: 1), ask=lambda *_: {})
     made = created(ctx)
-    node_registry.report_worker(db, made.node, {"version": "libvirt 9.0", "features": [Feature.ATTACH]})
+    node_registry.report_worker(db, made.node, {"version": "libvirt 9.0", "features": [Feature.ATTACH, Feature.SCREEN]})
     instance = replace(instances.get(db, made.uuid), state=InstanceState.RUNNING)
-    attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance), Ending.DETACHED)
+    for kind in (SessionKind.SERIAL, SessionKind.SCREEN):
+        attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance, kind), Ending.DETACHED)
 
 
 def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The WebSocket of an instance's console. OpenAPI cannot describe it; docs/reference/console-protocol.md does."""
+"""The WebSockets of a console and a screen. OpenAPI cannot describe them; docs/reference/console-protocol.md does."""
 
 import json
 from contextlib import suppress
@@ -17,6 +17,7 @@ from fleet.api.routers.instances import visible_instance
 from fleet.api.throttles import AttachedConsoles, ConsoleThreads
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import FleetError, Forbidden, NoSuch
+from fleet.queue.console import SessionKind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.node.attach import attach, detach
@@ -34,9 +35,18 @@ _log = get_logger(__name__)
 
 @router.websocket("/instances/{uuid}/console")
 async def attach_console(websocket: WebSocket, uuid: str) -> None:
+    await _answer(websocket, uuid, SessionKind.SERIAL)
+
+
+@router.websocket("/instances/{uuid}/screen")
+async def open_screen(websocket: WebSocket, uuid: str) -> None:
+    await _answer(websocket, uuid, SessionKind.SCREEN)
+
+
+async def _answer(websocket: WebSocket, uuid: str, kind: SessionKind) -> None:
     subprotocol = BROWSER_PROTOCOL if BROWSER_PROTOCOL in websocket.scope["subprotocols"] else None
     try:
-        await _serve(websocket, uuid, subprotocol)
+        await _serve(websocket, uuid, kind, subprotocol)
     except FleetError as error:
         PROBLEMS.labels(error.code).inc()
         with suppress(OSError, WebSocketDisconnect):  # the client has left
@@ -65,11 +75,12 @@ def _token_of(websocket: WebSocket) -> str:
     return ""
 
 
-async def _serve(websocket: WebSocket, reference: str, subprotocol: str | None) -> None:
+async def _serve(websocket: WebSocket, reference: str, kind: SessionKind, subprotocol: str | None) -> None:
     state = websocket.app.state
     ctx: Context = state.context
     threads: ConsoleThreads = state.console_threads
-    consoles: AttachedConsoles = state.attached_consoles
+    is_screen = kind is SessionKind.SCREEN
+    consoles: AttachedConsoles = state.open_screens if is_screen else state.attached_consoles
     token = _token_of(websocket)
     caller = await authenticate(websocket, token)
     if caller.node:
@@ -78,10 +89,12 @@ async def _serve(websocket: WebSocket, reference: str, subprotocol: str | None) 
         async with threads.lookups.hold(caller.namespace):
             instance = await run_sync(_find_instance, ctx, caller, reference)
         await websocket.receive()  # the request to connect
-        attachment = await threads.run(caller.namespace, instance.node, partial(attach, ctx, caller, instance))
+        attachment = await threads.run(caller.namespace, instance.node, partial(attach, ctx, caller, instance, kind))
         # Tenants read their instances' events, so the address of an admin is only logged.
         _log.info("console.client", session=attachment.session, address=client_address(websocket))
-        relay = ConsoleRelay(websocket, attachment.channel, partial(state.authenticator.key_is_valid, token))
+        key_is_valid = partial(state.authenticator.key_is_valid, token)
+        pause_after = partial(state.screen_rates.spend, caller.namespace) if is_screen else None
+        relay = ConsoleRelay(websocket, attachment.channel, key_is_valid, pause_after)
         ending = await relay.run(subprotocol)
         await run_sync(detach, ctx, attachment, ending)
 

@@ -4,6 +4,7 @@ All state is in libvirt, so any process can continue the work of another. A doma
 so. Foreign domains are listed and can be adopted; every other call refuses them.
 """
 
+import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
@@ -48,6 +49,7 @@ from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS
+from fleet.hypervisor.libvirt.guest.screen import open_screen
 from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -66,6 +68,7 @@ from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definitio
 from fleet.model import power_limits
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.display import NoScreen
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.features import Feature
@@ -204,7 +207,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
-            features.append(Feature.REVIVE)
+            features += [Feature.REVIVE, Feature.SCREEN]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -541,6 +544,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def open_serial_port(self, uuid: str) -> SerialPort:
         return LibvirtSerialPort(self._link, uuid)
+
+    def open_screen(self, uuid: str) -> socket.socket | NoScreen:
+        return open_screen(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._storage.home(uuid).folder, part)

@@ -43,6 +43,8 @@ class Host:
     max_vcpus: int
     libvirt_version: int = 0
     has_safe_io_thread: bool = False
+    has_vnc: bool = False
+    has_virtio_video: bool = False
     qemu_user: QemuUser | None = None  # None: QEMU runs as libvirtd's own, unprivileged user
 
 
@@ -81,6 +83,8 @@ def read_host(connection: Any, guest_arch: str = "") -> Host:
         version=version,
         libvirt_version=libvirt_version,
         has_safe_io_thread=hypervisor_version >= IO_THREAD_SINCE_QEMU,
+        has_vnc=offer.find("devices/graphics/enum[@name='type'][value='vnc']") is not None,
+        has_virtio_video=offer.find("devices/video/enum[@name='modelType'][value='virtio']") is not None,
         qemu_user=None if owner is None else QemuUser(int(owner[1]), int(owner[2])),
         domain_type=domain_type,
         arch=arch,

@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
-from fleet.queue.console import ConsoleChannel
+from fleet.queue.console import ConsoleChannel, SessionKind
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.cpu_budget import CpuBudget
@@ -46,7 +46,7 @@ class Context:
     cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision
     ask: Callable[[int, Mapping[str, Any]], Mapping[str, Any]] = _no_queue  # a request to a node's worker
-    open_console: Callable[[int, str], ConsoleChannel] = _no_queue  # by node id and session
+    open_console: Callable[[int, str, SessionKind], ConsoleChannel] = _no_queue  # by node id and session
 
 
 @dataclass(frozen=True, slots=True)

@@ -175,6 +175,8 @@ export const INSTANCES = {
   "console attached": () => "The serial console was opened",
   "console detached": ({ seconds, reason }) =>
     `The serial console was closed${after(seconds)}${because(DETACHMENTS[reason])}`,
+  "screen opened": () => "The screen was opened",
+  "screen closed": ({ seconds, reason }) => `The screen was closed${after(seconds)}${because(DETACHMENTS[reason])}`,
 
   "disk add requested": ({ disk: name, size_gb: gib, pool }) =>
     `A new disk${named(name)}${ofSize(gib)}${inPool(pool)} was requested`,

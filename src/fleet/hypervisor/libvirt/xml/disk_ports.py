@@ -11,7 +11,10 @@ from fleet.model.data_disks import DATA_DISKS_MAX
 
 _PCIE_MACHINES: Final = ("q35", "pc-q35", "virt")
 # The channel stands for its controller, which libvirt adds.
-_ON_PORTS: Final = ("interface", "channel", "disk", "hostdev", "memballoon", "rng", "panic[@model='pvpanic']")
+_ON_PORTS: Final = (
+    *("interface", "channel", "disk", "hostdev", "memballoon", "rng", "panic[@model='pvpanic']"),
+    *("video/model[@type='virtio']", "controller[@model='qemu-xhci']"),
+)
 
 
 def add_ports(devices: ET.Element, machine: str) -> None:

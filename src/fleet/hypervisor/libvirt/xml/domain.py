@@ -23,6 +23,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
     list_disks,
     listed_disks,
 )
+from fleet.hypervisor.libvirt.xml.display import add_display
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
@@ -49,7 +50,6 @@ from fleet.model.stored_request import StoredRequest
 STATS_SECONDS: Final = 10
 RESCUE_MARK: Final = "rescue"  # in the metadata of a live definition
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
-VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,9 +143,7 @@ def domain_xml(
     if has_panic_device:
         add(devices, "panic", model=host.panic_model)
     _add_devices(devices, spec, files, networks)
-    if host.arch == "x86_64":
-        # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
-        add(add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
+    add_display(devices, host)
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
     put_address_bits(domain, host)
     put_limits(domain)

@@ -1,4 +1,4 @@
-"""What only a guest's live definition has: its disks on the I/O thread, native I/O, network queues (ADR 52) and MTUs.
+"""What only a guest's live definition has: disks on the I/O thread, native I/O, network queues (ADR 52), MTUs and VNC.
 
 Each start derives these from the guest's size and its host. A migration and saved memory keep them.
 """
@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.network.mtu import put_mtu
+from fleet.hypervisor.libvirt.xml.display import add_vnc, can_take_vnc
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 
@@ -24,9 +25,12 @@ def tuned_xml(stored_xml: str, host: Host, *, native_io: bool) -> str | None:
     """None: the guest starts from its stored definition. What an operator has set there stays."""
     domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt or fleet wrote it
     put_limits(domain)  # it may have a new device
+    gets_vnc = can_take_vnc(domain, host)
+    if gets_vnc:
+        add_vnc(domain)
     if not is_tunable(domain):
         has_limits = any(limits_in(metadata_of(domain)))
-        return ET.tostring(domain, encoding="unicode") if has_limits else None
+        return ET.tostring(domain, encoding="unicode") if has_limits or gets_vnc else None
     for disk in domain.iterfind("devices/disk/target[@bus='virtio']/.."):
         if disk.find("readonly") is None:
             tune_disk(disk, io_thread=host.has_safe_io_thread, native_io=native_io)
@@ -65,7 +69,7 @@ def without_io_thread(xml: str) -> str:
 def untuned_xml(live_xml: str) -> str:
     """Return the definition to store for a new guest that has only a live one."""
     domain = ET.fromstring(live_xml)  # noqa: S314 - libvirt wrote it
-    remove(domain, "devices/interface/mtu")
+    remove(domain, "devices/interface/mtu", "devices/graphics")
     for driver in domain.iterfind("devices/*/driver"):
         for name in ("iothread", "io", "queues"):
             driver.attrib.pop(name, None)

@@ -1,6 +1,7 @@
-"""Attaching to a guest's serial port. It changes nothing in the ledger, so it is a question and no operation."""
+"""Sessions with a guest's serial port or screen. They change nothing in the ledger, so they are no operations."""
 
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -9,10 +10,11 @@ from pydantic import BaseModel
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.display import PROBLEMS, NoScreen
 from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, RateLimited
 from fleet.model.features import Feature
 from fleet.model.lifecycle import SLEEPING, InstanceState
-from fleet.queue.console import ConsoleChannel, Ending, SessionEnded
+from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -20,14 +22,22 @@ from fleet.services.operations.node.node_queries import ask_node
 from fleet.services.operations.obstacles import require_machine
 
 FORBIDDEN: Final = "the API's Redis account may not subscribe to consoles; an operator must give it `+subscribe`"
+SCREENS_OF_NAMESPACE_MAX: Final = 16  # in the whole cluster; each can hold one window of Redis's memory
+# The events at the start and at the end of a session.
+_EVENTS: Final = {
+    SessionKind.SERIAL: ("console attached", "console detached"),
+    SessionKind.SCREEN: ("screen opened", "screen closed"),
+}
 
 
 class _AttachAnswer(BaseModel, defer_build=True):
     limit: str | None = None  # the one that the node has reached
+    no_screen: NoScreen | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attachment:
+    kind: SessionKind
     session: str
     instance: InstanceView
     by: str
@@ -35,29 +45,43 @@ class Attachment:
     began: float  # monotonic
 
 
-def attach(ctx: Context, caller: Caller, instance: InstanceView) -> Attachment:
+def attach(ctx: Context, caller: Caller, instance: InstanceView, kind: SessionKind = SessionKind.SERIAL) -> Attachment:
     """Open a session and audit it. The caller must end it with `detach`."""
-    node_id = _node_of_running_guest(ctx, instance)
+    attachment = open_session(ctx, caller, instance, kind)
+    opened, _ = _EVENTS[kind]
+    with ExitStack() as on_error:
+        on_error.callback(attachment.channel.close, Ending.DETACHED)
+        _audit(ctx, attachment, opened)
+        on_error.pop_all()
+    return attachment
+
+
+def open_session(ctx: Context, caller: Caller, instance: InstanceView, kind: SessionKind) -> Attachment:
+    """Return when the node's worker serves the channel. The caller must close it."""
+    node_id = _node_of_running_guest(ctx, instance, kind)
     session = ctx.new_uuid()
-    try:
-        channel = ctx.open_console(node_id, session)
-    except SessionEnded as error:
-        problem = FORBIDDEN if error.ending is Ending.QUEUE_FORBIDS else "the queue's server did not answer"
-        raise QueueUnavailable(f"{problem} ({error.detail})", public_message=problem) from error
-    attachment = Attachment(session=session, instance=instance, by=caller.by, channel=channel, began=ctx.elapsed())
+    with _queue_errors():
+        channel = ctx.open_console(node_id, session, kind)
+    attachment = Attachment(
+        kind=kind, session=session, instance=instance, by=caller.by, channel=channel, began=ctx.elapsed()
+    )
     question = {
-        "attach": instance.uuid,
+        str(kind): instance.uuid,
         "session": session,
         "node_id": node_id,
         "namespace": caller.namespace,
         "is_admin": caller.is_admin,
     }
+    state = str(instance.state)
     with ExitStack() as on_error:
         on_error.callback(channel.close, Ending.DETACHED)
-        answer = ask_node(ctx, node_id, question, _AttachAnswer, state=str(instance.state))
+        if kind is SessionKind.SCREEN:
+            _count_screen(channel, caller)
+        answer = ask_node(ctx, node_id, question, _AttachAnswer, state=state)
         if answer.limit is not None:
             raise RateLimited(f"{answer.limit}, which is the limit")
-        _audit(ctx, attachment, "console attached")
+        if answer.no_screen is not None:
+            raise Conflict(PROBLEMS[answer.no_screen], state=state, cause=str(answer.no_screen))
         on_error.pop_all()
     return attachment
 
@@ -65,24 +89,47 @@ def attach(ctx: Context, caller: Caller, instance: InstanceView) -> Attachment:
 def detach(ctx: Context, attachment: Attachment, ending: Ending) -> None:
     """Audit the end of a session whose channel is closed. If the database is away, only the log has it."""
     facts = {"reason": str(ending), "seconds": round(ctx.elapsed() - attachment.began)}
+    _, closed = _EVENTS[attachment.kind]
     try:
-        _audit(ctx, attachment, "console detached", **facts)
+        _audit(ctx, attachment, closed, **facts)
     except DatabaseUnavailable:
         payload = {"session": attachment.session, "by": attachment.by, **facts}
-        events.log_only("instance", attachment.instance.uuid, "console detached", payload)
+        events.log_only("instance", attachment.instance.uuid, closed, payload)
 
 
-def _node_of_running_guest(ctx: Context, instance: InstanceView) -> int:
+def _count_screen(channel: ConsoleChannel, caller: Caller) -> None:
+    with _queue_errors():
+        screens = channel.join(f"screens:{caller.namespace}")
+    if screens > SCREENS_OF_NAMESPACE_MAX:
+        raise RateLimited(f"the namespace has {SCREENS_OF_NAMESPACE_MAX} screens open, which is the limit")
+
+
+@contextmanager
+def _queue_errors() -> Iterator[None]:
+    try:
+        yield
+    except SessionEnded as error:
+        problem = FORBIDDEN if error.ending is Ending.QUEUE_FORBIDS else "the queue's server did not answer"
+        raise QueueUnavailable(f"{problem} ({error.detail})", public_message=problem) from error
+
+
+def _node_of_running_guest(ctx: Context, instance: InstanceView, kind: SessionKind) -> int:
     require_machine(instance)
+    is_serial = kind is SessionKind.SERIAL
     state = SLEEPING if instance.sleeping else str(instance.state)
     node = node_registry.get(ctx.database, instance.node) if instance.node else None
     if node is not None and node.worker is None:
-        raise Conflict("the instance has no serial port: its node is simulated and runs no real guests", state=state)
+        simulated = "its node is simulated and runs no real guests"
+        if is_serial:
+            raise Conflict(f"the instance has no serial port: {simulated}", state=state)
+        raise Conflict(f"the instance has no screen: {simulated}", state=state, cause=str(NoScreen.NO_DISPLAY))
     if instance.state is InstanceState.STOPPED:
-        raise Conflict(f"the instance is {state}; start it, then attach", state=state)
+        remedy = "start it, then attach" if is_serial else "start it to use its screen"
+        raise Conflict(f"the instance is {state}; {remedy}", state=state)
     if node is None or instance.state is not InstanceState.RUNNING:
-        raise Conflict(f"the instance is in state {state}; only a running guest has a console to attach", state=state)
-    require_feature(ctx.database, node.name, Feature.ATTACH)
+        wanted = "a console to attach" if is_serial else "a screen"
+        raise Conflict(f"the instance is in state {state}; only a running guest has {wanted}", state=state)
+    require_feature(ctx.database, node.name, Feature.ATTACH if is_serial else Feature.SCREEN)
     return node.node_id
 
 
