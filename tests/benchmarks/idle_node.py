@@ -13,6 +13,7 @@ from pathlib import Path
 from threading import Event
 from typing import NamedTuple
 
+from fleet.client import Client
 from fleet.trial.embedded_hosts import machine
 from tests.benchmarks import direct_guests, guests
 from tests.benchmarks.figures import Figure
@@ -24,6 +25,13 @@ from tests.support.scale.production_site import START_SECONDS_MAX, Node, Product
 
 GUESTS = 3
 CALLS_PER_MINUTE_MAX = 4
+BODY = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
+
+
+class SiteWithNode(NamedTuple):
+    site: ProductionSite
+    host: LibvirtHost
+    admin: Client
 
 
 class Schedule(NamedTuple):
@@ -43,7 +51,7 @@ def counting(releases: Sequence[Release], schedule: Schedule) -> Iterator[Callab
         yield list
         return
     with ExitStack() as stack:
-        sites = [stack.enter_context(_site_with_node(release, packages)) for release in releases]
+        sites = [stack.enter_context(site_with_node(release, packages)).site for release in releases]
         counter = stack.enter_context(ThreadPoolExecutor(1))
         is_abandoned = Event()
         stack.callback(is_abandoned.set)
@@ -76,7 +84,8 @@ def _count(sites: Sequence[ProductionSite], schedule: Schedule, is_abandoned: Ev
 
 
 @contextmanager
-def _site_with_node(release: Release, packages: Path) -> Iterator[ProductionSite]:
+def site_with_node(release: Release, packages: Path) -> Iterator[SiteWithNode]:
+    """Yield once the node runs `GUESTS` guests."""
     with production_site(release) as site, ExitStack() as stack:
         site.start_api()
         site.start_reconciler()
@@ -98,14 +107,14 @@ def _site_with_node(release: Release, packages: Path) -> Iterator[ProductionSite
             site.folder / f"log/sf-{name}.log": [*trust, *release.daemon(name), "--config", str(site.node_config(node))]
             for name in ("worker", "resources")
         }
-        stack.callback(LibvirtHost(packages, site.folder / NODE, services).stop)
+        host = LibvirtHost(packages, site.folder / NODE, services)
+        stack.callback(host.stop)
         guests.register_boot_sector(admin, site.folder)
-        body = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
         for _ in range(GUESTS):
             site.processes.wait_until(
-                "the node admits a guest", lambda: admin.send("POST", "/instances", body).ok, START_SECONDS_MAX
+                "the node admits a guest", lambda: admin.send("POST", "/instances", BODY).ok, START_SECONDS_MAX
             )
         site.processes.wait_until(
             "the guests run", lambda: len(admin.get_all("/instances?state=running")) == GUESTS, START_SECONDS_MAX
         )
-        yield site
+        yield SiteWithNode(site, host, admin)

@@ -54,6 +54,7 @@ from tests.benchmarks import (
     starts,
     storage_creates,
     survival,
+    unwatched_guests,
     views,
     whole_creates,
 )
@@ -78,6 +79,7 @@ NAMES = (
     "recovery-forecast",
     "starts",
     "guests",
+    "unwatched-guests",
     "attach",
     "snapshots",
     "increments",
@@ -151,6 +153,8 @@ class Bench:
         self._without_servers()
         if "guests" in self._only:
             self._guests()
+        if "unwatched-guests" in self._only:
+            self._measure(lambda: unwatched_guests.measure(self._releases(), self._pace[0]))
         if "attach" in self._only:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
