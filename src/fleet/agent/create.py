@@ -1,7 +1,12 @@
 """Creating a guest.
 
 A create with an unknown outcome keeps its charge and its node until that node proves whether the domain exists.
+
+An installer writes to a blank disk from the guest's first start, even if the worker dies before its report. So such a
+create is marked only just before that start, and after the mark, no later attempt leaves the node or removes a disk.
 """
+
+from dataclasses import replace
 
 from fleet.agent import restore, safeguard
 from fleet.agent.attempt import OperationAttempt
@@ -9,7 +14,8 @@ from fleet.agent.preflight import preflight
 from fleet.hypervisor.contract import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.operation import WorkResult
+from fleet.model.operation import CREATING_STEP, WorkResult
+from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.creation import create
 from fleet.services.operations.creation.preflight import must_stay
 from fleet.services.operations.deletion import clean
@@ -30,6 +36,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
     spec = job.definition.spec
     if spec is None:
         return _give_up(attempt, job.definition.problem)
+    is_blank = begins_blank(spec.request)
+    may_hold_data = is_blank and leased.step.startswith(CREATING_STEP)
+    if may_hold_data:
+        disk_names = tuple(disk.name for disk in spec.disks)
+        spec = replace(spec, reused_disks=disk_names, unconfirmed_disks=disk_names)
     if job.is_marked:
         attempt.worker.remote_fault("worker_after_preflight")
     else:
@@ -38,7 +49,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if unfit and attempt.call(create.decline, unfit.reason, unfit.figures):
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
-        attempt.call(held_operation.mark_creating, attempt.lease_seconds)
+        if not is_blank:
+            attempt.call(held_operation.mark_creating, attempt.lease_seconds)
     attempt.require_storage()
     attempt.fault("worker_before_hypervisor_create")
     try:
@@ -46,24 +58,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
             _require_unused(attempt, spec)
             attempt.fetch_image(spec)
             restore.install_for_create(attempt, spec, job.definition)
+            if is_blank:
+                attempt.call(held_operation.mark_creating, attempt.lease_seconds)
             attempt.driver.create(spec, attempt.start_progress)
     except HypervisorError as error:
-        if error.fault is Fault.CANCELLED:
-            return _give_up(attempt, error.detail)
-        lacks_hardware = error.fault in {Fault.HARDWARE_CHANGED, Fault.DEVICE_MISSING}  # other guests can still come
-        if not error.by_request and not lacks_hardware:
-            attempt.call(create.count_failure, error.detail, by_node=True)
-        # After a timeout, the domain may still appear although the node does not list it yet.
-        may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
-        if may_leave and spec.own_disk:
-            # A bad snapshot is bad on every node.
-            may_leave = (lacks_hardware or not error.by_request) and _remove_disks(attempt, spec)
-        if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):
-            attempt.worker.remote_fault("worker_after_redirect")
-            return WorkResult.REDIRECTED
-        if error.transient and attempt.may_retry:
-            return attempt.retry(error.detail)
-        return _give_up(attempt, error.detail)
+        return _after_error(attempt, spec, error, may_move=not job.pinned and not may_hold_data)
     attempt.fault("worker_after_hypervisor_create")
     try:
         return attempt.settle(create.done, attempt.guest())
@@ -76,6 +75,25 @@ def run(attempt: OperationAttempt) -> WorkResult:
                 markers = attempt.driver.foreign_markers(spec.uuid, unused)
                 attempt.driver.delete(spec.uuid, pools=[pool for pool in unused if not markers.get(pool)])
         raise
+
+
+def _after_error(attempt: OperationAttempt, spec: DomainSpec, error: HypervisorError, *, may_move: bool) -> WorkResult:
+    if error.fault is Fault.CANCELLED:
+        return _give_up(attempt, error.detail)
+    lacks_hardware = error.fault in {Fault.HARDWARE_CHANGED, Fault.DEVICE_MISSING}  # other guests can still come
+    if not error.by_request and not lacks_hardware:
+        attempt.call(create.count_failure, error.detail, by_node=True)
+    # After a timeout, the domain may still appear although the node does not list it yet.
+    may_leave = may_move and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
+    if may_leave and spec.own_disk:
+        # A bad snapshot is bad on every node.
+        may_leave = (lacks_hardware or not error.by_request) and _remove_disks(attempt, spec)
+    if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):
+        attempt.worker.remote_fault("worker_after_redirect")
+        return WorkResult.REDIRECTED
+    if error.transient and attempt.may_retry:
+        return attempt.retry(error.detail)
+    return _give_up(attempt, error.detail)
 
 
 def _require_unused(attempt: OperationAttempt, spec: DomainSpec) -> None:

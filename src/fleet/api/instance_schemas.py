@@ -18,6 +18,7 @@ from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.hardware import Assignment
+from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs, interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
@@ -79,6 +80,13 @@ class RescueAnswer(ResponseModel):
     is_over: bool = Field(description="Only the removal of that disk is left")
 
 
+class VirtualHardwareAnswer(ResponseModel):
+    firmware: Firmware | None = Field(description="null: that of its image or snapshot")
+    seed: bool = Field(description="False: cloud-init gets no settings from fleet, so fleet knows of no login")
+    tablet: bool
+    drives: bool = Field(description="It has two CD-ROM drives")
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -106,6 +114,8 @@ class InstanceAnswer(ResponseModel):
     huge_pages_mb: int = source("request.huge_pages_mb", 0, "The size of its huge pages; 0: ordinary memory")
     pending_resize: PendingResize | None = Field(description="If set, the amounts above are the larger of its two")
     image: str
+    cdroms: list[str] = source("request.cdroms", [], 'Its discs by drive, up to the last one; "" is an empty drive')
+    virtual_hardware: VirtualHardwareAnswer = Field(description="A change reaches the guest at its next start")
     snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
     snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
@@ -274,6 +284,7 @@ def instance_answer(view: InstanceView, held: Assignment | None = None, lacks: S
     return InstanceAnswer.of(
         view,
         snapshot_keep=keep,
+        virtual_hardware=VirtualHardwareAnswer.of(view.virtual_hardware),
         mac_addresses=macs,
         interfaces=_interface_answers(view, macs),
         waiting=waiting,

@@ -10,6 +10,7 @@ API_NAMES: Final = {
     "disk_rate": "disk_rate_mb",
     "network_rate": "network_rate_mb",
     "huge_pages": "huge_pages_mb",
+    "cdrom": "cdroms",
     "ssh_key": "ssh_keys",
     "tag": "tags",
     "label": "labels",

@@ -1,6 +1,6 @@
 """Printing an instance, and how to log in to its guest."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -13,12 +13,18 @@ from fleet.cli.output import warn
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
+from fleet.cli.virtual_hardware import describe_devices, describe_discs
 from fleet.client import ApiError
 from fleet.model.labels import selector_text
 from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
+_DESCRIPTIONS: Final[Mapping[str, Callable[[Any], str]]] = {
+    "cdroms": describe_discs,
+    "fixed_addresses": describe_fixed,
+    "virtual_hardware": describe_devices,
+}
 
 
 def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
@@ -38,12 +44,12 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             is_broken = value["node"] and instance.get("node") not in {None, value["node"]}
             shown["pin"] = f"{value['node']} (does not hold)" if is_broken else value["node"]
             shown["labels"] = selector_text(value["labels"])
+        elif name in _DESCRIPTIONS:
+            shown[name] = _DESCRIPTIONS[name](value)
         elif name == "placement_rules":
             shown["rules"] = "; ".join(map(describe_rule, value))
         elif name == "metadata" and "affinity" in instance:
             shown[name] = {key: item for key, item in value.items() if key != "affinity"}
-        elif name == "fixed_addresses":
-            shown[name] = describe_fixed(value)
         elif name == "interfaces":
             shown[name] = "\n".join(map(describe_interface, value))
         elif name == "data_disks":

@@ -12,6 +12,7 @@ from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
+from fleet.cli.virtual_hardware import TABLET, merge_options
 from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.snapshot_coverage import PolicyUse
@@ -37,6 +38,8 @@ class UpdateOptions(RateOptions):
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
     snapshot_policy: Annotated[PolicyUse | None, Option(help="Whether a snapshot policy may cover it")] = None
+    tablet: Annotated[bool | None, TABLET] = None
+    drives: Annotated[bool | None, Option("--drives/--no-drives", help="Two CD-ROM drives, from its next start")] = None
     network: Annotated[Texts, Option(help="All networks of a stopped guest, as in a create; it leaves others")] = None
     floating: Annotated[
         Texts, Option(metavar="NET=IP,...", help="Let these pass the filter too; NET= for none (admin)")
@@ -73,6 +76,7 @@ class UpdateOptions(RateOptions):
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(snapshot_policy=self.snapshot_policy, shutdown_seconds=self.shutdown_timeout)
+        merge_options(body, without_none(tablet=self.tablet, drives=self.drives))
         body |= self.rate_fields()
         body |= self._interface_fields()
         if not body:

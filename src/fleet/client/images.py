@@ -84,7 +84,7 @@ class Images:
         return Image.of(self._session.get(f"/images/{segment(name)}"))
 
     def delete(self, name: str) -> None:
-        """Free its name at once. Its files stay as long as instances use them."""
+        """Free its name at once. Its files stay as long as instances use them. An ISO in a drive is refused."""
         self._session.request("DELETE", f"/images/{segment(name)}")
 
     def list(self) -> list[Image]:

@@ -40,6 +40,8 @@ class InstanceFields(TypedDict, total=False):
     dedicated: bool
     huge_pages_mb: int
     image: str
+    cdroms: list[str]
+    virtual_hardware: dict[str, Any]
     snapshot: str
     snapshot_every_seconds: int
     snapshot_keep: int
@@ -94,6 +96,7 @@ class InstanceChanges(TypedDict, total=False):
     fixed_addresses: dict[str, dict[str, Any]]
     floating_addresses: dict[str, list[str]]
     filters: dict[str, bool]
+    virtual_hardware: dict[str, bool]
     force: bool
     dry_run: bool
 
@@ -188,7 +191,7 @@ class Instances:
     def create(self, name: str, *, idempotency_key: str | None = None, **fields: Unpack[InstanceFields]) -> Accepted:
         """Reserve capacity on the best node. With the same `idempotency_key`, a second call gets the first answer."""
         answer = self._place("/instances", without_none(name=name, **fields), idempotency_key)
-        timeout = DISK_WAIT_SECONDS if fields.get("snapshot") or fields.get("make_room") else WAIT_SECONDS
+        timeout = DISK_WAIT_SECONDS if _copies_much(fields) or fields.get("make_room") else WAIT_SECONDS
         return Accepted(self._session, answer, name, timeout + (fields.get("wait_for_capacity_seconds") or 0))
 
     def create_group(
@@ -206,7 +209,7 @@ class Instances:
         """
         body = without_none(instance=without_none(name=name, **fields), count=count, apart=apart)
         answer = self._session.request("POST", "/instances/batch", body, idempotency_key=idempotency_key)
-        return AcceptedGroup(self._session, answer, DISK_WAIT_SECONDS if fields.get("snapshot") else WAIT_SECONDS)
+        return AcceptedGroup(self._session, answer, DISK_WAIT_SECONDS if _copies_much(fields) else WAIT_SECONDS)
 
     def preview_group(
         self, name: str, count: int, *, apart: str | None = None, **fields: Unpack[InstanceFields]
@@ -501,3 +504,7 @@ def _disk_path(instance: InstanceReference, name: str) -> str:
 
 def _name_of(instance: InstanceReference) -> str:
     return instance.name if isinstance(instance, Instance) else instance
+
+
+def _copies_much(fields: InstanceFields) -> bool:
+    return bool(fields.get("snapshot") or fields.get("cdroms"))

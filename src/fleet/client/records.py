@@ -88,6 +88,8 @@ class Instance(Record):
     huge_pages_mb: int
     pending_resize: PendingResize | None
     image: str
+    cdroms: list[str] = field(default_factory=list)  # by drive; "" is an empty drive
+    virtual_hardware: dict[str, Any] = field(default_factory=dict)  # `firmware`, `seed`, `tablet` and `drives`
     snapshot: str | None
     snapshot_every_seconds: int
     snapshot_keep: int

@@ -25,7 +25,7 @@ from fleet.ledger.db.statements import NOW, Batch, Record, Source, Sql, to_json
 from fleet.ledger.networks import addresses, allocation, former_addresses, interface_changes, records, reliance
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
-from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records import discs, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import watches
@@ -236,6 +236,8 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
                 MARK_UNLISTED.run(conn, uuid=uuid)
         former_addresses.hold(conn, uuid, before.request, after.request)
         reliance.hold(conn, uuid, after.request)
+        if after.cdroms != before.cdroms:
+            discs.follow_names(conn, uuid, after.cdroms)
         if takes_all:
             disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
             # Not the present time, because another copy of the domain may be newer still.

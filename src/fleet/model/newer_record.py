@@ -25,6 +25,7 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.request import parse_stored_request
 from fleet.model.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.update import InstanceUpdate
+from fleet.model.virtual_hardware import has_blank_disk
 
 DESTRUCTIVE_KINDS: Final = frozenset(
     {
@@ -44,7 +45,8 @@ VOIDED_KINDS: Final = frozenset({OperationKind.RESTORE, OperationKind.REMOVE_DIS
 VOIDING_STEP: Final = 10_000  # microseconds: more than updates add meanwhile, and less than such work takes
 PRESENT_STEP: Final = 10 * VOIDING_STEP  # more than updates and voided work add in a restored ledger
 REVISION_MAX: Final = 2**62
-_UPDATED_FIELDS: Final = {*InstanceUpdate.model_fields, *STORED_FIELDS} - {"name", "protected", "force", "dry_run"}
+_NOT_IN_REQUEST: Final = frozenset({"name", "protected", "force", "dry_run"})
+_UPDATED_FIELDS: Final = {*InstanceUpdate.model_fields, *STORED_FIELDS, "cdroms"} - _NOT_IN_REQUEST
 _CHARGED_DISK_FIELDS: Final = frozenset({"name", "pool", "size_gb"})
 
 
@@ -83,6 +85,8 @@ def with_later_updates(record: DomainRecord, present: DomainRecord, changed: Col
         fields |= STORED_FIELDS
     request = without_fields(record.request, fields)
     request |= only_fields(present.request, fields)
+    if "virtual_hardware" in fields and (record.request.get("cdroms") or has_blank_disk(record.request)):
+        request["virtual_hardware"] = {**request.get("virtual_hardware", {}), "drives": True}
     return replace(
         record,
         name=present.name if "name" in fields else record.name,

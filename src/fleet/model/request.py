@@ -5,8 +5,9 @@ Each field declares its traits (`request_traits.py`), and `fields_with` derives 
 """
 
 import json
+import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from functools import partial
 from typing import Annotated, Any, Final, cast
@@ -516,6 +517,15 @@ def image_needs(image: Image | None, *, has_network_root: bool = False) -> Image
     is_fetched = not has_network_root or image.format is ImageFormat.KERNEL
     size_mb = -(-size_bytes // 2**20) if is_fetched else 0
     return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=size_mb, firmware=image.firmware)
+
+
+def with_discs(needs: ImageNeeds | None, discs: Sequence[Image | None]) -> ImageNeeds | None:
+    """A create fails unless its node has room for the discs too."""
+    size_bytes = sum(disc.file.size_bytes for disc in discs if disc is not None)
+    if not size_bytes:
+        return needs
+    needs = needs or ImageNeeds()
+    return needs.model_copy(update={"size_mb": needs.size_mb + math.ceil(size_bytes / 2**20)})
 
 
 def with_default_disk(request: InstanceRequest, image: Image | None) -> InstanceRequest:

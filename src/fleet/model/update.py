@@ -7,7 +7,7 @@ import pydantic
 from pydantic import Field
 
 from fleet.model.body_problems import StrictModel, problems_of
-from fleet.model.input_errors import refusal_of
+from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.interface_update import InterfaceUpdate, interface_values
 from fleet.model.json_schemas import without_defaults
 from fleet.model.lifecycle import RestartPolicy
@@ -26,6 +26,7 @@ from fleet.model.request import (
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.stored_request import StoredRequest, only_fields, without_fields
+from fleet.model.virtual_hardware import VirtualHardware, has_blank_disk
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
@@ -38,6 +39,21 @@ Changes = dict[str, Any] | None
 class PlacementUpdate(StrictModel):
     node: Name | None = Field(default=None, description="The pin; null removes it")
     labels: Changes = Field(default=None, description="The node labels that it requires; changed like `tags`")
+
+
+class VirtualHardwareUpdate(StrictModel, json_schema_extra=without_defaults):
+    """The guest gets these at its next start. A field that is left out keeps its value."""
+
+    tablet: bool = False
+    drives: bool = False
+
+    def applied_to(self, stored: StoredRequest) -> Mapping[str, Any]:
+        changes = self.model_dump(exclude_unset=True)
+        if changes.get("drives") is False and has_blank_disk(stored):
+            raise invalid("virtual_hardware.drives", "a guest without an image keeps its drives")
+        if changes.get("drives") is False and stored.get("cdroms"):
+            raise invalid("virtual_hardware.drives", "eject its discs first, with `fleet instance cdrom eject`")
+        return {**stored.get("virtual_hardware", {}), **changes}
 
 
 class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
@@ -60,6 +76,7 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     disk_iops: DiskIops = 0
     disk_rate_mb: DiskRate = 0
     network_rate_mb: NetworkRate = 0
+    virtual_hardware: VirtualHardwareUpdate = VirtualHardwareUpdate()
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
 
@@ -94,6 +111,8 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
             body.setdefault("affinity", (self.metadata or {}).get("affinity", affinity_of(stored)))
         if not given.isdisjoint(SCHEDULE_FIELDS):
             body |= self._schedule(stored)
+        if "virtual_hardware" in given:
+            body["virtual_hardware"] = self.virtual_hardware.applied_to(stored)
         try:
             checked = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 1, "disk_gb": 1, **body})
         except pydantic.ValidationError as error:
@@ -125,6 +144,7 @@ def affinity_of(stored: StoredRequest) -> Mapping[str, Any] | None:
 def changeable_values(stored: StoredRequest) -> dict[str, Any]:
     """Return what an update can change in a stored request, in a form in which equal values compare equal."""
     placement = stored.get("placement") or {}
+    hardware = VirtualHardware.of(stored)
     return {
         "tags": stored.get("tags") or {},
         "placement.node": placement.get("node"),
@@ -137,6 +157,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "restart": stored.get("restart", RestartPolicy.NO.value),
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
         **RateLimits.of(stored)._asdict(),
+        **{f"virtual_hardware.{name}": getattr(hardware, name) for name in VirtualHardwareUpdate.model_fields},
         **interface_values(stored),
     }
 

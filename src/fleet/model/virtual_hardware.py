@@ -1,7 +1,7 @@
 """The devices of a guest that its owner chooses. The request, the domain and each snapshot hold this one record."""
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field
 
@@ -23,9 +23,11 @@ class VirtualHardware(StrictModel):
     drives: bool = Field(default=False, description=f"{DRIVE_COUNT} CD-ROM drives")
 
     @classmethod
-    def of(cls, request: StoredRequest) -> Self:
+    def of(cls, request: StoredRequest) -> "VirtualHardware":
         """Read a stored request. A node may get the fields of a newer release, and ignores them."""
-        stored = request.get("virtual_hardware", {})
+        stored = request.get("virtual_hardware")
+        if not stored:
+            return DEFAULT_VIRTUAL_HARDWARE
         return cls.model_validate({name: value for name, value in stored.items() if name in cls.model_fields})
 
     def given(self) -> dict[str, Any]:
@@ -64,5 +66,13 @@ def with_disc(cdroms: Sequence[str], drive: int, name: str) -> list[str]:
 
 
 def has_blank_disk(request: StoredRequest) -> bool:
-    """Whether the root disk began empty, for a system that is installed from a disc. Nothing can make it again."""
+    """Whether the root disk began empty, for a system that is installed from a disc. Nothing can make it again.
+
+    Such a guest keeps its drives, and passes them on to its forks and snapshots, so this never becomes false.
+    """
     return not request.get("image") and bool(request.get("virtual_hardware", {}).get("drives"))
+
+
+def begins_blank(request: StoredRequest) -> bool:
+    """Whether its create makes that empty disk. An installer may write to it before the node has reported the guest."""
+    return has_blank_disk(request) and "snapshot" not in request

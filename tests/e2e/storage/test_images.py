@@ -140,7 +140,7 @@ def test_repeated_add_with_its_key_gives_same_image(admin: As, new_name: Names) 
         ("a.qcow2", qcow2(), ("--digest", "abc"), "64 or 128 hexadecimal digits"),
         ("a.qcow2", qcow2(), ("--initrd", "a.qcow2"), "only a Linux kernel has an initramfs"),
         ("debian-12-ppc64el.qcow2", qcow2(), (), "is for ppc64el"),
-        ("a.iso", bytes(0x8000) + b"\1CD001".ljust(2048), (), "a.iso is an ISO file"),
+        ("a.iso", bytes(0x8000) + b"\1CD001".ljust(2048), (), "a.iso is truncated"),
         ("vmlinuz", bzimage(), (), "needs an initramfs"),
         ("vmlinuz", bzimage(), ("--initrd", "vmlinuz", "--arch", "aarch64"), "a kernel for amd64, not for arm64"),
         ("vmlinuz", bzimage(), ("--initrd", "vmlinuz"), "vmlinuz is not an initramfs"),

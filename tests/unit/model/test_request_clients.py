@@ -23,7 +23,12 @@ from tests.tidy.tree import ROOT
 ANSIBLE_MODULE = "deploy/ansible/collections/ansible_collections/fleet/cloud/plugins/modules/instance.py"
 WEB_FORM = ROOT / "src/fleet/web/views/create.js"
 # What an option sets beside the field of its name.
-ALSO_SETS = {"node": {"placement"}, "pin": {"placement"}, "network": {"networks", "fixed_addresses"}}
+ALSO_SETS = {
+    "node": {"placement"},
+    "pin": {"placement"},
+    "network": {"networks", "fixed_addresses"},
+    "tablet": {"virtual_hardware"},
+}
 # These steer one call and are not stored, so a description of an instance cannot have them.
 OF_THE_CALL = ("make_room", "unique_name")
 

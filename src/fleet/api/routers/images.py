@@ -190,9 +190,12 @@ def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
     return _answer(ctx, caller, registry.get(ctx, name))
 
 
-@router.delete("/{name}", operation_id="image_remove", responses=errors(404))
+@router.delete("/{name}", operation_id="image_remove", responses=errors(404, 409))
 def remove_image(ctx: ContextDep, caller: AdminDep, auth: AuthenticatorDep, name: Name) -> ImageAnswer:
-    """Remove an image. Its name is free at once; its files stay while an instance uses them."""
+    """Remove an image. Its name is free at once; its files stay while an instance uses them.
+
+    An ISO is refused while it is in a drive, or on its way there.
+    """
     image = registry.remove(ctx, caller, name)
     mirror.announce(ctx, auth.secret, image.file.sha256)
     return _answer(ctx, caller, image)

@@ -44,13 +44,13 @@ def _digest(text: str) -> str:
 def add(
     cli: CliContext,
     name: Name,
-    file: Annotated[str, Argument(metavar="FILE|URL", help="A disk (qcow2 or raw), or a Linux kernel")],
+    file: Annotated[str, Argument(metavar="FILE|URL", help="A disk (qcow2 or raw), an ISO, or a Linux kernel")],
     *,
     initrd: Annotated[str | None, Option(metavar="FILE|URL", help="The initramfs; required for a kernel")] = None,
     arch: Annotated[str, Option(help="amd64 or arm64; default: detected from the file or its name")] = "",
     firmware: Annotated[
         Firmware | None,
-        Option(case_sensitive=False, help="Default: uefi on arm64 and for a disk without BIOS boot code, else bios"),
+        Option(case_sensitive=False, help="Default: uefi on arm64 and without BIOS boot code, else bios"),
     ] = None,
     digest: Annotated[
         str | None, Option("--digest", "--sha256", parser=_digest, metavar="HEX", help="Its SHA-256 or SHA-512")
@@ -138,8 +138,9 @@ def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: b
     if facts.format is ImageFormat.KERNEL and not has_initrd:
         raise Misused(f"{path} is a Linux kernel, which needs an initramfs", "give it with --initrd FILE")
     if facts.format is not ImageFormat.KERNEL and has_initrd:
-        raise Misused(f"--initrd: {path} is a disk image; only a Linux kernel has an initramfs")
-    if facts.arch and body["arch"] not in {"", facts.arch}:
+        kind = "an ISO" if facts.format is ImageFormat.ISO else "a disk image"
+        raise Misused(f"--initrd: {path} is {kind}; only a Linux kernel has an initramfs")
+    if facts.format is ImageFormat.KERNEL and body["arch"] not in {"", facts.arch}:
         raise Misused(f"--arch: {path} is a kernel for {facts.arch}, not for {body['arch']}")
     if 0 < body["min_disk_gb"] < facts.min_disk_gb:
         raise Misused(f"--min-disk: {path} needs a disk of {facts.min_disk_gb} GiB, not {body['min_disk_gb']}")
@@ -190,6 +191,6 @@ def show(cli: CliContext, name: Name) -> None:
 
 @app.command()
 def remove(cli: CliContext, name: Name) -> None:
-    """Remove an image. Its files stay as long as instances use them."""
+    """Remove an image. Its files stay as long as instances use them. An ISO must be ejected first."""
     cli.api.request("DELETE", f"/images/{segment(name)}")
     cli.output.text(f"image {name} is removed")

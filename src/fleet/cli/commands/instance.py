@@ -52,6 +52,7 @@ EXAMPLES: Final = """Examples:
 
 \b
   fleet instance create web --image debian-12 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --wait
+  fleet instance create box --cdrom debian-netinst --disk 20G --firmware uefi
   fleet instance create db --cpus 4 --memory 8G --disk 100G --label disk=ssd --tag role=db
   fleet instance create files --image debian-12 --data-disk data,size=100G,pool=bulk
   fleet instance create fast --cpus 8 --memory 32G --dedicated --huge-pages 1G --resource nvme=1
@@ -116,7 +117,7 @@ def create(
         waiting = replace(waiting, wait=True)
     if unique_name:
         body["unique_name"] = True
-    if body.get("snapshot"):
+    if body.get("snapshot") or body.get("cdroms"):
         waiting = waiting.for_a_disk()
     placement = body.get("placement")
     pin = placement.get("node") if isinstance(placement, Mapping) else None
@@ -217,7 +218,7 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
     exit_code: ExitCode = False,
 ) -> None:
-    """Change an instance's name, tags, constraints, protection, restart policy, networks or rate limits (admin)."""
+    """Change an instance's name, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
     path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)

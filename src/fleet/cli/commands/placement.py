@@ -9,7 +9,7 @@ from typer import Argument, Exit, Option
 
 from fleet.cli.brief_refusal import brief_lines
 from fleet.cli.commands.decision import print_remedies
-from fleet.cli.completion import instance_option, node_option, nodes, pools, snapshots, strategies
+from fleet.cli.completion import images, instance_option, node_option, nodes, pools, snapshots, strategies
 from fleet.cli.data_disk_option import DATA_DISK, option_disks
 from fleet.cli.dry_run import ExitCode
 from fleet.cli.durations import duration_option
@@ -38,9 +38,11 @@ from fleet.cli.sizes import (
     new_cpus,
     parse_sizes,
 )
+from fleet.cli.virtual_hardware import TABLET, merge_options
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.image import Firmware
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
@@ -57,6 +59,7 @@ PAYERS: Final = {
 }
 CAPACITY_ROWS_MAX: Final = 20
 IMAGE_DEFAULTS: Final = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
+INSTALLER_DEFAULTS: Final = {"cpus": 1, "memory_mb": 2048}  # a live system runs from memory
 REASONS: Final = ("resize", "migrate", "evacuate")
 HARDWARE_LIMITS: Final = ("gpus", CORES, HUGE_PAGES, CELL_MEMORY, LOCKED_MEMORY, "NUMA cells")
 CHANGEABLE: Final = ("cpus", "memory", "disk", "dedicated", "huge_pages", "node")
@@ -64,6 +67,7 @@ NETWORK_HELP: Final = (
     f"A network to join; repeatable; default: the node's first. The admin may add {', '.join(LISTS)} and "
     "mac, as in lan,address=192.0.2.50/24,gateway=192.0.2.1"
 )
+CDROM_HELP: Final = "A disc for the first drive; repeat it for the second. Without --image, the root disk is blank"
 DEDICATED: Final = Option("--dedicated/--no-dedicated", help="Whole physical cores, and memory from their NUMA cell")
 
 
@@ -89,12 +93,22 @@ class ConstraintOptions:
 class GuestOptions:
     name: Annotated[str | None, Argument(help="The instance's name")] = None
     file: Annotated[Path | None, Option("--file", "-f", help="A request in YAML or JSON; options override it")] = None
-    cpus: Annotated[int | None, Option(help="vCPUs. Defaults with --image: 1, 1G of memory, the image's disk")] = None
+    cpus: Annotated[
+        int | None, Option(help="vCPUs. Defaults with --image: 1, 1G of memory, the image's disk; with --cdrom: 1, 2G")
+    ] = None
     memory: Annotated[int | None, MEMORY] = None
     disk: Annotated[int | None, DISK] = None
     max_cpus: Annotated[int | None, Option(help="Allow a resize to add vCPUs live, up to this number")] = None
     max_memory: Annotated[int | None, MAX_MEMORY] = None
     image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
+    cdrom: Annotated[list[str] | None, Option(metavar="ISO", help=CDROM_HELP, autocompletion=images)] = None
+    firmware: Annotated[
+        Firmware | None, Option(case_sensitive=False, help="Default: that of the image, or of the first disc")
+    ] = None
+    tablet: Annotated[bool | None, TABLET] = None
+    seed: Annotated[
+        bool | None, Option("--seed/--no-seed", help="Settings for cloud-init; default: yes, except on a blank disk")
+    ] = None
     snapshot: Annotated[
         str | None, Option(help="Start with this snapshot's disks, by default in its size", autocompletion=snapshots)
     ] = None
@@ -148,6 +162,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
         body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
+        merge_options(body, {name: given.pop(name) for name in ("firmware", "tablet", "seed") if name in given})
         if "data_disk" in given:
             has_snapshot = self.snapshot or body.get("snapshot")
             given["data_disk"] = option_disks(given["data_disk"], need_sizes=not has_snapshot)
@@ -160,7 +175,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
         for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
-        for name in ("dedicated", "huge_pages_mb", "data_disks"):
+        for name in ("dedicated", "huge_pages_mb", "data_disks", "cdroms", "virtual_hardware"):
             if not body.get(name):  # compat(0.2.0): it refuses even an option that is off
                 body.pop(name, None)
         if body.get("snapshot"):
@@ -169,6 +184,10 @@ class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
             if "disk_gb" not in body and not body.get("external"):
                 body["disk_gb"] = max(IMAGE_DEFAULTS["disk_gb"], min_disk_of(body["image"]))
             return IMAGE_DEFAULTS | body
+        if body.get("cdroms"):
+            if "disk_gb" not in body:
+                raise Misused("missing: --disk, the size of the blank disk to install on", "for example --disk 20G")
+            return INSTALLER_DEFAULTS | body
         missing = [f"--{name}" for name in ("cpus", "memory") if name not in given]
         if missing and not self.file:
             raise Misused(f"missing: {' and '.join(missing)}", "for example --cpus 2 --memory 4G --disk 20G")

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk
 from fleet.client.errors import reason
+from fleet.model.image import ImageFormat
 from fleet.storage.formats.boot_sector import SECTOR, has_boot_signature
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, read_new_facts, require_size
 from fleet.storage.formats.qcow2 import DIRTY_FEATURE, QCOW2_MAGIC, Qcow2Header
@@ -182,4 +183,5 @@ def _check_raw(file: BinaryIO, path: Path, size_bytes: int) -> None:
 def _check_raw_root(file: BinaryIO, path: Path, head: bytes, size_bytes: int) -> None:
     if not has_boot_signature(head):
         raise BadImage(f"{path} has no boot sector; give the whole disk that the guest boots from, not a partition")
-    read_new_facts(file, str(path), size_bytes)
+    if read_new_facts(file, str(path), size_bytes).format is ImageFormat.ISO:
+        raise BadImage(f"{path} is an ISO file, not a guest's disk; add it with `fleet image add`")

@@ -26,7 +26,7 @@ from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
 from fleet.model import power_limits
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
@@ -86,7 +86,7 @@ class GuestCreation:
         if host is not None:
             self._create_new(spec, host, [networks[name] for name in names], progress)
         for disk in spec.disks_with_data:
-            if disk.name in spec.unconfirmed_disks:
+            if disk.name != ROOT and disk.name in spec.unconfirmed_disks:
                 self.data_disks.grow_disk(spec.uuid, disk.name, disk.size_gb)
 
     @shared_listings()

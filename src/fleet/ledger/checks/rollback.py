@@ -75,6 +75,26 @@ FEATURES: Final = (
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
     _setting("r0034", "incremental snapshots", "INCREMENTAL_SNAPSHOTS", default="false"),
     _Feature(
+        since="r0035",
+        name="an ISO",  # an earlier release would take it for a raw disk
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM images WHERE is_iso = 1 AND removed_at IS NULL
+            ORDER BY name LIMIT :limit
+        """),
+        remedy="eject it everywhere, and run `fleet image remove`",
+    ),
+    _Feature(
+        since="r0035",
+        name="drives, a tablet, a chosen firmware or no seed",  # an earlier release cannot read its request
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.virtual_hardware') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="eject its discs, update it with --no-tablet --no-drives, and stop and start it. If it is still listed, "
+        "take a snapshot and delete the instance; create it from the snapshot after the rollback",
+    ),
+    _Feature(
         since="r0034",
         name="a snapshot with an increment",
         users=Sql("""

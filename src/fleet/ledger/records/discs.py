@@ -9,12 +9,14 @@ So no cancel, failure or loss of a node has to release a disc. A new use shares 
 `images.remove` takes before it looks for users: of the two, the later one sees the other, and is refused.
 """
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from sqlalchemy import Connection
 
+from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql
 
 USERS_SHOWN_MAX: Final = 5
@@ -43,6 +45,12 @@ FORGET_ENDED = Sql(f"""
 """)
 INSERTED = Sql("SELECT drive, image_id FROM instance_discs WHERE instance_uuid = :uuid AND operation_uuid = ''")
 LOCK_NAMED = Sql("SELECT id FROM images WHERE live_name = :name AND is_iso = 1 {share}")
+LOCK_NAMES = Sql("SELECT JSON_EXTRACT(request, '$.cdroms') FROM instances WHERE uuid = :uuid {for_update}")
+NAMING = Sql("""
+    SELECT uuid, JSON_EXTRACT(request, '$.cdroms') AS cdroms,
+        (SELECT COUNT(*) FROM instance_discs d WHERE d.instance_uuid = i.uuid AND d.operation_uuid = '') AS inserted
+    FROM instances i WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.cdroms') IS NOT NULL ORDER BY uuid
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,11 +107,34 @@ def users(source: Source, image_id: str) -> list[User]:
     return USERS.load(User, source, image_id=image_id)
 
 
+def ids_named(source: Source, cdroms: Sequence[str]) -> dict[int, str]:
+    """Return the ids of the discs that a domain names, by drive. A drive with an unknown name counts as empty."""
+    ids = {drive: LOCK_NAMED.scalar(source, name=name) for drive, name in enumerate(cdroms, start=1) if name}
+    return {drive: image_id for drive, image_id in ids.items() if image_id is not None}
+
+
 def follow_names(conn: Connection, instance_uuid: str, cdroms: Sequence[str]) -> None:
-    """Record the discs that a domain names, after the ledger has lost them. An unknown name leaves its drive empty."""
+    """Record the discs that a domain names, after the ledger has lost them. The instance's row must be locked."""
     for drive in inserted_ids(conn, instance_uuid):
         EMPTY.run(conn, instance_uuid=instance_uuid, drive=drive)
-    for drive, name in enumerate(cdroms, start=1):
-        image_id = LOCK_NAMED.scalar(conn, name=name) if name else None
-        if image_id is not None:
-            INSERT.run(conn, instance_uuid=instance_uuid, drive=drive, image_id=image_id)
+    for drive, image_id in ids_named(conn, cdroms).items():
+        INSERT.run(conn, instance_uuid=instance_uuid, drive=drive, image_id=image_id)
+
+
+def unlinked(db: Database) -> dict[str, list[str]]:
+    """Return the `cdroms` of the instances that name an ISO for which a rebuild of the ledger has found no image."""
+    found = {}
+    for row in NAMING.all(db):
+        cdroms = json.loads(row["cdroms"])
+        if len(list(filter(None, cdroms))) > row["inserted"]:
+            found[row["uuid"]] = cdroms
+    return found
+
+
+def link(db: Database, instance_uuid: str) -> None:
+    """Record those discs of an instance whose images have been added again."""
+
+    def work(conn: Connection) -> None:
+        follow_names(conn, instance_uuid, json.loads(LOCK_NAMES.scalar(conn, uuid=instance_uuid) or "[]"))
+
+    db.unit(work)

@@ -12,7 +12,7 @@ from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import images, instances
+from fleet.ledger.records import discs, images, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView, NewInstance
@@ -28,6 +28,7 @@ from fleet.model.image import Firmware, Image, ImageFormat, without_file
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.newer_record import REVISION_MAX
 from fleet.model.request import PlacementRequest, is_name
+from fleet.model.virtual_hardware import VirtualHardware
 from fleet.services.audit import found_disks, found_hardware
 from fleet.services.audit.domain_corrections import charge_for, state_of
 from fleet.services.base.context import NodeAccess
@@ -89,8 +90,10 @@ def _is_image_of(domain: Domain, image: Image) -> bool:
     if not _needs_no_image(domain):
         return image.file.sha256 == domain.image_sha256
     # Only a rebuild of the disk would read the image, but every move asks for its size and firmware.
-    has_same_firmware = domain.has_uefi == (image.firmware is Firmware.UEFI)
-    return image.format is not ImageFormat.KERNEL and has_same_firmware and image.min_disk_gb <= domain.disk_gb
+    firmware = VirtualHardware.of(domain.request).firmware or image.firmware
+    has_same_firmware = domain.has_uefi == (firmware is Firmware.UEFI)
+    is_disk = image.format not in {ImageFormat.KERNEL, ImageFormat.ISO}
+    return is_disk and has_same_firmware and image.min_disk_gb <= domain.disk_gb
 
 
 def _needs_no_image(domain: Domain) -> bool:
@@ -146,6 +149,7 @@ def record_instance(
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
+            disc_ids=discs.ids_named(db, request.cdroms),
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

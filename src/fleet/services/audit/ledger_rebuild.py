@@ -7,7 +7,7 @@ from typing import Any
 from fleet.ledger import updates
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import unknown_guests
-from fleet.ledger.records import images, instances
+from fleet.ledger.records import discs, images, instances
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState
@@ -59,6 +59,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 incomplete.add(found.node.name)
             yield _row(found.node.name, domain, result, note)
     yield from _link_later_images(ctx, whole, dry_run=dry_run)
+    yield from _link_later_discs(ctx, dry_run=dry_run)
     if not dry_run:
         incomplete |= _take_later_joins(ctx, whole)
         address_list.complete(ctx.database)
@@ -76,6 +77,26 @@ def _link_later_images(ctx: NodeAccess, whole: Audit, *, dry_run: bool) -> Itera
                 yield _row(node, domain, "would restore" if dry_run else "restored", "its image is registered again")
             elif domain.image_sha256:
                 yield _row(node, domain, "unchanged", _without_image(domain))
+
+
+def _link_later_discs(ctx: NodeAccess, *, dry_run: bool) -> Iterator[dict[str, Any]]:
+    db = ctx.database
+    for uuid, cdroms in discs.unlinked(db).items():
+        instance = instances.get(db, uuid)
+        if instance is None:
+            continue
+        known = discs.ids_named(db, cdroms)
+        missing = [name for drive, name in enumerate(cdroms, start=1) if name and drive not in known]
+        result = "unchanged"
+        note = "its ISO is registered again"
+        if missing:
+            note = f"add the ISO {' and '.join(missing)} again and repeat this, or eject it"
+        if known != discs.inserted_ids(db, uuid):
+            result = "would restore" if dry_run else "restored"
+            if not dry_run:
+                discs.link(db, uuid)
+        names = {"node": instance.node, "uuid": uuid, "name": instance.name, "namespace": instance.namespace}
+        yield {**names, "state": str(instance.state), "result": result, "note": note}
 
 
 def _row(node: str, domain: Domain, result: str, note: str) -> dict[str, Any]:

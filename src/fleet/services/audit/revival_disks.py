@@ -19,6 +19,7 @@ from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT, Disk
 from fleet.model.errors import Conflict, InstanceProtected
+from fleet.model.virtual_hardware import has_blank_disk
 from fleet.names import qualified
 from fleet.services.operations.snapshots.restore_choice import in_words
 
@@ -64,6 +65,11 @@ def require_possible(db: Database, instance: InstanceView, plan: DiskPlan) -> No
     """Raise a Conflict that names the commands with which the operator can go on."""
     name = qualified(instance.namespace, instance.name)
     command = f"fleet ctl restore-guests {name}"
+    is_root_lost = ROOT in plan.names(DiskAction.STRANDED, DiskAction.REBUILT)
+    if is_root_lost and instance.disk_gb and has_blank_disk(instance.request):
+        problem = "its root disk is missing, and was installed from a disc, so nothing can rebuild it"
+        ways_on = f"put the data back and repeat this, or choose a snapshot with `{command} --snapshot NAME`"
+        raise Conflict(f"{problem}; {ways_on}, or give up the instance with `fleet instance delete {name}`")
     stranded = plan.names(DiskAction.STRANDED)
     if stranded:
         problem = f"neither its node nor its last good snapshot has {in_words(stranded)}"

@@ -7,13 +7,14 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks, snapshot_holds, snapshot_hosts
+from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_holds, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
+from fleet.model.new_hardware import as_in_snapshot
 from fleet.model.request import InstanceRequest
 from fleet.model.spelling import suggestion
 from fleet.names import qualified
@@ -93,6 +94,8 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
         raise invalid("image", "cannot be combined with snapshot, which has the whole disk")
     if 0 < request.disk_gb < snapshot.disk_gb:
         raise invalid("disk_gb", f"must be at least {snapshot.disk_gb}, the size of snapshot {snapshot.name}")
+    saved = saved_guests.get(db, snapshot.uuid)
+    request = as_in_snapshot(request, snapshot, saved.request if saved else {})
     values = {
         "snapshot": snapshot.uuid,
         "image": snapshot.image,

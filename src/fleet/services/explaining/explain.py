@@ -29,7 +29,7 @@ from fleet.services.base.declared_resources import drop_zero_amounts, require_de
 from fleet.services.operations.acceptance import refusal_of, require_accepted
 from fleet.services.operations.changes.refit import refit_of
 from fleet.services.operations.creation import addresses, joining
-from fleet.services.operations.creation.new_instance import placement_request, snapshot_needs, with_image
+from fleet.services.operations.creation.new_instance import preview_request, with_image
 from fleet.services.operations.moves import hardware_moves
 from fleet.services.operations.moves.migration_destinations import (
     ONLY_ADMIN_NAMES_NODE,
@@ -71,7 +71,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     completed, image = with_image(ctx, namespace, request)
-    placement = placement_request(namespace, completed, image, **snapshot_needs(ctx, completed))
+    placement = preview_request(ctx, namespace, completed, image)
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     explanation = explain_request(ctx, placement, seed)
     of_tags = misspellings.tag_warnings(ctx, namespace, request)

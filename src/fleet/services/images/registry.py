@@ -164,7 +164,8 @@ def _checked_arch(wanted: NewImage, facts: Facts) -> str:
     if is_kernel and wanted.initrd is None:
         raise _invalid("initrd_sha256", f"{wanted.name} is a Linux kernel, which needs an initramfs")
     if not is_kernel and wanted.initrd is not None:
-        raise _invalid("initrd_sha256", f"{wanted.name} is a disk image; only a Linux kernel has an initramfs")
+        kind = "an ISO" if facts.format is ImageFormat.ISO else "a disk image"
+        raise _invalid("initrd_sha256", f"{wanted.name} is {kind}; only a Linux kernel has an initramfs")
     names = f"{wanted.file.path} {wanted.file.url} {wanted.name}"
     arch = wanted.arch or facts.arch or arch_within(names)
     if not arch and (other := unsupported_arch_within(names)):
@@ -172,7 +173,7 @@ def _checked_arch(wanted: NewImage, facts: Facts) -> str:
             "arch", f"its name says {other}, but fleet runs amd64 and arm64; if the name misleads, give arch"
         )
     arch = arch or effective_arch(platform.machine())
-    if facts.arch not in {"", arch}:
+    if is_kernel and facts.arch not in {"", arch}:  # a disc may have further loaders
         raise _invalid("arch", f"{wanted.name} is a kernel for {facts.arch}, not for {arch}")
     if 0 < wanted.min_disk_gb < facts.min_disk_gb:
         raise _invalid(
@@ -193,7 +194,7 @@ def _invalid(field: str, message: str) -> InvalidRequest:
 
 
 def remove(ctx: Context, caller: Caller, name: str) -> Image:
-    """Instances that boot from the image keep the files that they need."""
+    """Instances that boot from the image keep the files that they need. An ISO in a drive cannot be removed."""
     require_admin(caller)
     found = images.remove(ctx.database, name, by=caller.by)
     if found is None:

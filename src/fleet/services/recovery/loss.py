@@ -9,12 +9,13 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation
 from fleet.model.disk_actions import DiskAction
-from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
+from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
     STALE_MEMORY,
     OperationView,
 )
+from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.changes import resize
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.moves import evacuate
@@ -82,6 +83,19 @@ def may_have_domain(db: Database, uuid: str) -> bool:
         if operation.kind is OperationKind.CREATE:
             return operation.step.startswith(CREATING_STEP)
     return True
+
+
+def may_have_installed(db: Database, instance: InstanceView) -> bool:
+    """Whether the guest of an unfinished create may have run on its blank disk, which a new create would lose."""
+    if not begins_blank(instance.request):
+        return False
+    # An evacuation that creates it boots it too. Only the report of its failure proves that the guest has not run.
+    return may_have_domain(db, instance.uuid) or any(
+        operation.kind is OperationKind.EVACUATE
+        and operation.step == CREATING_STEP
+        and operation.state is not OperationState.FAILED
+        for operation in operations.listing(db, LISTED_MAX, instance=instance.uuid)
+    )
 
 
 def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:

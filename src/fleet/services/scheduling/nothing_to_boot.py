@@ -22,7 +22,7 @@ def warnings(request: PlacementRequest, node: NodeAttributes) -> tuple[str, ...]
 def lacks_image(request: PlacementRequest, node: NodeAttributes) -> bool:
     has_real_guest = node.offer is not None and not request.external
     has_blank_disk = request.reason is Reason.CREATE and not request.image and not request.snapshot
-    return has_real_guest and has_blank_disk
+    return has_real_guest and has_blank_disk and not request.virtual_hardware.drives
 
 
 def recorded_warnings(db: Database, uuid: str) -> tuple[str, ...]:

@@ -23,6 +23,7 @@ from fleet.model.operation_params import CleanParams
 from fleet.model.task import Task
 from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.model.timestamps import format_duration
+from fleet.model.virtual_hardware import has_blank_disk
 from fleet.placement.moves.receivers import surviving_pools
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import history
@@ -131,7 +132,7 @@ def verdict_on(
         verdict = Verdict(LOST, stranded, refusal.detail)
     elif instance.disk_move and instance.disk_move.is_in_doubt:
         verdict = _verdict_in_doubt(ctx, node, instance, instance.disk_move, memory)
-    elif state == InstanceState.CREATING:
+    elif state == InstanceState.CREATING and not loss.may_have_installed(ctx.database, instance):
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     else:
         if unreachable:
@@ -250,6 +251,8 @@ def _verdict_without_disk(
 
 
 def _why_no_image(ctx: Context, instance: InstanceView) -> str | None:
+    if has_blank_disk(instance.request) and instance.disk_gb:
+        return "a root disk that was installed from a disc has no image to rebuild it from"
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
     if image is None or image.has_file:
         return None

@@ -23,10 +23,9 @@ from fleet.services.operations.creation import joining, wait_queue
 from fleet.services.operations.creation.new_instance import (
     Created,
     place_new,
-    placement_request,
     prepare,
+    preview_request,
     replayed,
-    snapshot_needs,
     with_image,
 )
 from fleet.services.scheduling import survival_proof
@@ -43,7 +42,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     since = now_us(ctx.database)
     frame = ctx.views.peek().frame
     completed, image = with_image(ctx, namespace, request)
-    placement = placement_request(namespace, completed, image, **snapshot_needs(ctx, completed))
+    placement = preview_request(ctx, namespace, completed, image)
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params=MakeRoomParams(since=since).stored())
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX

@@ -7,7 +7,7 @@ from typing import Final
 from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 from fleet.model.units import GIB
-from fleet.storage.formats import initramfs
+from fleet.storage.formats import initramfs, optical_disc
 from fleet.storage.formats.boot_sector import (
     SECTOR,
     Readable,
@@ -52,7 +52,6 @@ _INITRD: Final = (
     *(b"070701", b"070702", b"\xc7\x71", b"\x71\xc7", b"\x5d\0\0", b"\x02\x21\x4c\x18", b"\x89LZO"),
     *(magic for magic, _, _ in _COMPRESSED),
 )
-_ISO_9660: Final = (0x8000, b"\x01CD001")  # the offset and the start of the primary volume descriptor
 _PE_MACHINES: Final = {0x8664: AMD64, 0x014C: AMD64, 0xAA64: ARM64}
 _PE_HEADER: Final = struct.Struct("<4s2xH12xH2x")  # magic, sections, length of the optional header
 _PE_SECTION: Final = struct.Struct("<16xII16x")  # length and offset in the file
@@ -73,8 +72,8 @@ class BadImage(ValueError):
 @dataclass(frozen=True, slots=True)
 class Facts:
     format: ImageFormat
-    arch: str = ""  # empty for a disk
-    disk_bytes: int = 0  # 0 for a kernel
+    arch: str = ""  # empty for a disk, and for a disc that does not tell
+    disk_bytes: int = 0  # 0 for a kernel or a disc
     uefi_only: bool = False
     proves_length: bool = field(default=False, compare=False)  # its own tables show that it is not cut off
     lacks_boot_sector: bool = field(default=False, compare=False)  # False also if that sector was not read
@@ -85,18 +84,22 @@ class Facts:
 
 
 def boot_warnings(facts: Facts, name: str) -> list[str]:
-    """For a disk that a guest is to boot from."""
+    """For a disk or disc that a guest is to boot from."""
     if not facts.lacks_boot_sector:
         return []
+    if facts.format is ImageFormat.ISO:
+        return [f"{name} has no boot record, so a guest can read it, but not boot from it"]
     return [f"{name} has no boot sector, so a guest may not boot from it; is it a data disk?"]
 
 
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
-    """Like `read_facts`, but stricter. compat(0.3.0): nodes must still accept the images that it has registered."""
+    """Like `read_facts`, but stricter, and it knows discs.
+
+    compat(0.3.0): nodes must still accept the images that it has registered, such as a hybrid disc as a raw disk.
+    """
     head = _head(file, name, size)
-    offset, magic = _ISO_9660
-    if head.startswith(magic, offset) and not head.startswith(QCOW2_MAGIC):
-        raise BadImage(f"{name} is an ISO file; fleet does not run installers, so add the distribution's cloud image")
+    if optical_disc.is_disc(head) and not head.startswith(QCOW2_MAGIC):
+        return read_iso_facts(file, name, size, head_only=head_only)
     facts = read_facts(file, name, size, head_only=head_only)
     if facts.format is ImageFormat.KERNEL and not facts.arch:
         raise BadImage(f"{name} is a kernel for neither amd64 nor arm64")
@@ -110,6 +113,28 @@ def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = Fa
         if size % (1 << header.cluster_bits) or header.features & DIRTY_FEATURE:
             require_size(name, size, Qcow2Tables(file, size, header).allocation().end)
     return facts
+
+
+def read_iso_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
+    """Raise BadImage unless the file is a complete disc."""
+    head = _head(file, name, size)
+    if not optical_disc.is_disc(head):
+        raise BadImage(f"{name} is not an ISO file")
+    volume_end = optical_disc.iso_9660_end(head)
+    # A hybrid disc may have further partitions behind its volume, such as the one that UEFI boots from.
+    require_size(name, size, max(volume_end, gpt_end(head), partitions_end(head)))
+    if head_only:
+        return Facts(ImageFormat.ISO, proves_length=volume_end > 0)
+    udf_end = optical_disc.udf_end(file, head)
+    require_size(name, size, udf_end)
+    boots = optical_disc.boot_ways(file, head)
+    return Facts(
+        ImageFormat.ISO,
+        arch=boots.arch,
+        uefi_only=boots.uefi and not boots.bios,
+        proves_length=volume_end > 0 or udf_end > 0,
+        lacks_boot_sector=not (boots.bios or boots.uefi),
+    )
 
 
 def read_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:

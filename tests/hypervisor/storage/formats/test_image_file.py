@@ -72,12 +72,11 @@ def test_unusable_file_is_named_with_problem(content: bytes, problem: str) -> No
     assert str(refused.value).startswith("x.img ")
 
 
-def test_iso_is_refused_only_as_a_new_image() -> None:
+def test_hybrid_disc_is_an_iso_only_as_a_new_image() -> None:
     hybrid = (raw()[:0x8000] + b"\1CD001").ljust(len(raw()), b"\0")
 
     assert facts(hybrid).format is ImageFormat.RAW
-    with pytest.raises(BadImage, match="is an ISO file"):
-        read_new_facts(io.BytesIO(hybrid), "x.iso", len(hybrid))
+    assert read_new_facts(io.BytesIO(hybrid), "x.iso", len(hybrid)).format is ImageFormat.ISO
 
 
 def efi_kernel() -> bytes:

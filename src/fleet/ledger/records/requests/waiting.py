@@ -1,7 +1,7 @@
 """The queue of pending instances. They wait for capacity, and have no node, charge or operation yet."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from sqlalchemy import Connection
@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.networks import addresses
-from fleet.ledger.records import events, instances
+from fleet.ledger.records import discs, events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instance_queries.instance_states import IS_PENDING
@@ -81,6 +81,9 @@ def enqueue(
             )
             raise RateLimited(problem, retry_after_seconds=RETRY_AFTER_SECONDS)
         instances.insert(conn, new, None, decision_id)
+        for hold in new.disc_holds:
+            if not discs.HOLD.run(conn, asdict(hold)).rowcount:
+                raise NoSuch("image")
         last_place_us = LAST_PLACE.scalar(conn, uuid=new.uuid)
         BEGIN.run(conn, uuid=new.uuid, reason=reason, seconds=seconds, last_place_us=last_place_us)
         payload = {"reason": reason, "seconds": seconds, "decision": decision_id}

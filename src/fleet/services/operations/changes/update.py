@@ -7,20 +7,21 @@ from typing import Final
 from fleet.ledger import updates
 from fleet.ledger.backup import loading
 from fleet.ledger.checks import address_list
+from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, surveys
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
-from fleet.model.errors import ConstraintsBroken, Forbidden, NodeNotFound
+from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.features import Feature
 from fleet.model.inheritance import outside_warnings
 from fleet.model.interfaces import held_addresses
-from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
+from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate, VirtualHardwareUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -33,10 +34,19 @@ from fleet.services.scheduling.place import Refusal
 TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
+HARDWARE_FIELDS: Final = frozenset(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)
 # These decide where an evacuation can put the instance.
-RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds", "networks", *LIMIT_FIELDS}
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {
+    "protected",
+    "restart",
+    "shutdown_seconds",
+    "networks",
+    *LIMIT_FIELDS,
+    *HARDWARE_FIELDS,
+}
 SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks only at its second boot, so reboot it"
 NEXT_START: Final = "the guest gets these settings at its next start or reboot"
+NEXT_COLD_START: Final = "the devices of the guest change when it is next stopped and started"
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -62,12 +72,7 @@ def update_instance(
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
         nearest = misspellings.of_refusal(ctx, NodeNotFound.code, [pin], "", is_admin=namespace is None)
         raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
-    if wanted.restart is RestartPolicy.ON_FAILURE:
-        require_machine(instance)
-        require_feature(db, instance.node, Feature.RESTART)
-    if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
-        require_machine(instance)
-        require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
+    _require_able_worker(db, instance, wanted)
     if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
         surveys.doubt(db, uuid)
     with_rules = ctx.configuration().enforces_rules
@@ -95,6 +100,8 @@ def update_instance(
     if "networks" in result.changed or "fixed_addresses" in result.changed:
         warnings += _network_warnings(result)
         warnings += outside_warnings(wanted.fixed_addresses, ctx.configuration().networks)
+    if not HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
+        warnings.append(NEXT_COLD_START)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
@@ -112,6 +119,24 @@ def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, *, is_admin
         raise Forbidden("only the admin can name addresses, or change a filter")
     if wanted.names_interfaces:
         require_machine(instance)
+
+
+def _require_able_worker(db: Database, instance: InstanceView, wanted: InstanceUpdate) -> None:
+    if wanted.restart is RestartPolicy.ON_FAILURE:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.RESTART)
+    if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
+    if wanted.virtual_hardware.tablet or wanted.virtual_hardware.drives:
+        _require_own_domain(instance)
+        require_feature(db, instance.node, Feature.DRIVES)
+
+
+def _require_own_domain(instance: InstanceView) -> None:
+    require_machine(instance)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet adds no devices to an adopted guest; add them to its definition with `virsh edit`")
 
 
 def _network_warnings(result: UpdateResult) -> list[str]:

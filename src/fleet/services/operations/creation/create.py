@@ -12,7 +12,7 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import images, instances, operations
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import OperationChange
@@ -23,7 +23,7 @@ from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.request import InstanceRequest, PlacementRequest, with_discs
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
@@ -153,6 +153,8 @@ def _may_fail_anywhere(operation: HeldOperation) -> bool:
     spec = definition_of(operation, instance).spec if instance else None
     if spec is None or spec.gpu_profile or spec.request.get("max_memory_mb") or spec.request.get("max_cpus"):
         return True
+    if any(disc.file.url for disc in spec.discs if disc is not None):
+        return True
     if spec.boot is None:
         return spec.memory_mb < SOUND_MEMORY_MB
     has_other_server = any(file.url for file in spec.boot.files)
@@ -245,8 +247,10 @@ def redirect(
         events = placed_event.of(uuid, to, charge.size, placement_attempts=attempts, **why, operation=leased.uuid)
         return Plan(charge=charge, guards=to.guards, changes=changes, decision=to.decision, events=events)
 
+    request = PlacementRequest.model_validate(body)
+    needs = with_discs(request.image_needs, images.in_drives(ctx.database, instance.uuid))
     applicant = Applicant(
-        request=PlacementRequest.model_validate(body),
+        request=request.model_copy(update={"image_needs": needs}),
         instance_uuid=instance.uuid,
         decision_id=ctx.new_uuid(),
         excluded=decisions.placed_on(ctx.database, instance.uuid) | {leased.node_id},

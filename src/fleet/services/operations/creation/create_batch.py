@@ -26,7 +26,7 @@ from fleet.services.operations.creation.new_instance import (
     image_of,
     placement_request,
     prepare,
-    with_cluster_defaults,
+    with_defaults,
 )
 from fleet.services.scheduling.admit import admit, log_write_failure
 from fleet.services.scheduling.decided import Decided
@@ -122,7 +122,7 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
         with _SkipOnError():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
-            completed = with_cluster_defaults(ctx, with_default_disk(request, image))
+            completed = with_defaults(ctx, with_default_disk(request, image), image)
             creations[at] = prepare(ctx, namespace, completed, image, keyed, is_name_checked=True)
     return creations
 

@@ -117,6 +117,9 @@ def fork(
         reserved = request.model_copy(
             update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(source.data_disks)}
         )
+        if source.cdroms:  # a rebuilt ledger may lack an ISO that the source names
+            names = [disc.name if disc else "" for disc in images.in_drives(ctx.database, source.uuid)]
+            reserved = reserved.model_copy(update={"cdroms": names})
         reserved = _with_limits(ctx, source, reserved)
         _require_open_default(ctx, source)
         new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
@@ -186,6 +189,8 @@ def _require_able_worker(db: Database, source: InstanceView) -> None:
         require_feature(db, source.node, Feature.HARDWARE)
     if source.custom_resources:
         require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
+    if "virtual_hardware" in source.request:
+        require_feature(db, source.node, Feature.DRIVES)
     if source.data_disks:
         require_feature(db, source.node, Feature.DATA_DISKS)
     if source.pool != DEFAULT_POOL:

@@ -1,6 +1,6 @@
 """A new instance, from its checks to its response. Creates, forks and the wait queue share these steps."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from fleet.model.errors import NoSuch
 from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
+from fleet.model.new_hardware import with_virtual_hardware
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.request import (
     NOT_FOR_PLACEMENT,
@@ -29,6 +30,7 @@ from fleet.model.request import (
     PlacementRequest,
     image_needs,
     with_default_disk,
+    with_discs,
     with_pools,
     with_restart,
 )
@@ -36,6 +38,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.disk_snapshots import catalogue, history, reading
+from fleet.services.images import discs
 from fleet.services.operations.creation import addresses, joining
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
 from fleet.services.scheduling.admit import Planner
@@ -45,6 +48,8 @@ from fleet.services.scheduling.place import Placed, Refusal, place
 
 NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
+NO_SEED: Final = "without a seed, the guest does not learn its addresses; set them by hand (`fleet instance show`)"
+_JUST_DELETED: Final = {"snapshot": "snapshot", "disc": "image"}  # by the kind of row that a plan has missed
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +182,7 @@ def with_ids(
 ) -> Creation:
     """The request must have passed `prepare`."""
     uuid = ctx.new_uuid()
+    in_drives = discs.named_in(ctx.database, request.cdroms)
     instance = NewInstance(
         uuid=uuid,
         namespace=namespace,
@@ -186,9 +192,10 @@ def with_ids(
         shakenfist_request=shakenfist_request,
         descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
         disk_ids=history.ids_after_create(ctx.database, uuid, request),
+        disc_ids=discs.ids_by_drive(in_drives),
     )
     operation_id = "" if request.external else ctx.new_uuid()
-    placement = placement_request(namespace, request, image, **snapshot_needs(ctx, request), **further)
+    placement = placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request), **further)
     applicant = Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid())
     return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed)
 
@@ -199,7 +206,7 @@ def place_new(ctx: Context, new: Creation, make_plan: Planner | None = None) -> 
     if isinstance(placed, Placed):
         return finish(ctx, new, placed)
     if isinstance(placed, Outdated):
-        raise NoSuch("snapshot" if placed.what == "snapshot" else "namespace")  # it has just been deleted
+        raise NoSuch(_JUST_DELETED.get(placed.what, "namespace"))
     if "network_access" in placed.counts:  # the record may be newer than the first check
         joining.resolved(ctx, new.instance.namespace, new.instance.request)
     placed_event.log_refused(new.uuid, new.instance.namespace, placed)
@@ -218,14 +225,29 @@ def finish(ctx: Context, new: Creation, placed: Placed) -> Created:
     warnings = placed.warnings + misspellings.image_warnings(ctx, request, nodes)
     if placed.node_id in nodes.by_id:
         warnings += nothing_to_boot.warnings(request, nodes.attributes[nodes.by_id[placed.node_id]])
+    if not request.virtual_hardware.seed and (request.interfaces or request.fixed_addresses):
+        warnings += (NO_SEED,)
     return new.response(placed.node, warnings)
 
 
 def placement_request(
-    namespace: str, request: InstanceRequest, image: Image | None, **further: Any
+    namespace: str,
+    request: InstanceRequest,
+    image: Image | None,
+    in_drives: Sequence[Image | None] = (),
+    **further: Any,
 ) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
-    return PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
+    needs = image_needs(image)
+    if image is not None or not request.image:  # an image without needs counts as not registered
+        needs = with_discs(needs, in_drives)
+    return PlacementRequest.of(request, namespace, image_needs=needs, **NOT_FOR_PLACEMENT, **further)
+
+
+def preview_request(ctx: Context, namespace: str, request: InstanceRequest, image: Image | None) -> PlacementRequest:
+    """Return the placement request that a create would have. The arguments come from `with_image`."""
+    in_drives = discs.named_in(ctx.database, request.cdroms)
+    return placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request))
 
 
 def snapshot_needs(ctx: Context, request: InstanceRequest) -> dict[str, Any]:
@@ -246,10 +268,11 @@ def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[
     else:
         image = image_of(ctx, request.image)
         sized = with_default_disk(request, image)
-    return with_cluster_defaults(ctx, sized), image
+    return with_defaults(ctx, sized, image), image
 
 
-def with_cluster_defaults(ctx: Context, request: InstanceRequest) -> InstanceRequest:
+def with_defaults(ctx: Context, request: InstanceRequest, image: Image | None) -> InstanceRequest:
     """They apply once. The stored request has the result, so a later change of a setting changes no instance."""
+    request = with_virtual_hardware(request, image, discs.named_in(ctx.database, request.cdroms))
     config = ctx.configuration()
     return with_restart(with_pools(request, config.new_disks_pool), config.default_restart)

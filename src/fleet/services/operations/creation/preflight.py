@@ -14,6 +14,7 @@ from fleet.model.capacity import THOUSAND, measured_headroom
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import CREATING_STEP, LeasedOperation
+from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.creation.create import CreateJob
 
 
@@ -58,6 +59,8 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     spec = job.definition.spec
     if spec is None or leased.attempts > leased.attempts_max:
         return False
+    if begins_blank(spec.request):  # it is marked only when the node has its discs; see `agent/create.py`
+        return False
     if must_stay(leased, job):
         return True
     if room is None or check_ledger(leased, job):
@@ -65,6 +68,7 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     if room.space is not None:
         # Only the node can examine a GPU or a further pool, and knows which files of an image it has.
         download_bytes = sum(file.size_bytes for file in spec.needed_image.files) if spec.needed_image else 0
+        download_bytes += sum(disc.file.size_bytes for disc in spec.discs if disc is not None)
         if spec.gpu_addresses or leased.pools or check_space(room.space, job, download_bytes):
             return False
     return room.networks is None or check_networks(room.networks, spec) is None

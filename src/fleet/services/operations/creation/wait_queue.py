@@ -119,7 +119,10 @@ def _read_pending(ctx: Context, uuid: str, *, holds_room: bool = False) -> _Pend
     request = request.model_copy(update=lowered)
     operation_id = "" if request.external else ctx.new_uuid()
     needs = snapshot_needs(ctx, request)
-    placement = placement_request(instance.namespace, request, image, instance=uuid if holds_room else None, **needs)
+    in_drives = images.in_drives(ctx.database, uuid) if request.cdroms else ()
+    placement = placement_request(
+        instance.namespace, request, image, in_drives, instance=uuid if holds_room else None, **needs
+    )
     creation = Creation(
         instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request),
         applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),

@@ -11,7 +11,6 @@ from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
 from fleet.model.network import NETWORKS_MAX
-from fleet.model.virtual_hardware import has_blank_disk
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
@@ -19,10 +18,8 @@ UTC_OFFSET_SECONDS_MAX: Final = 86_400
 
 
 def has_own_disk(instance: InstanceView) -> bool:
-    """Whether its disk has no base, because it comes from a snapshot or has begun blank."""
-    if has_blank_disk(instance.request):
-        return True
-    if not instance.guest:  # its node has not reported yet
+    """Whether its disk comes from a snapshot, and so has no base. Before the node's first report, the request says."""
+    if not instance.guest:
         return "snapshot" in instance.request
     return Feature.SNAPSHOTS in instance.guest.get("features", ())
 

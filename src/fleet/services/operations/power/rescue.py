@@ -24,7 +24,7 @@ from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
-from fleet.model.image import Firmware, Image
+from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
@@ -73,6 +73,9 @@ def rescue_instance(
     """Without `ssh_keys`, the instance's own apply. `names_nodes`: a refusal may name the nodes that have room."""
     db = ctx.database
     image = registry.get(ctx, image_name)
+    if image.format is ImageFormat.ISO:
+        remedy = "put it in with `fleet instance cdrom insert`, and run `fleet instance start --boot cdrom`"
+        raise invalid("image", f"{image.name} is an ISO, not a disk; {remedy}")
     rescue = Rescue(operation_id=ctx.new_uuid(), image=image.name, disk_gb=image.min_disk_gb + FREE_GB)
     params = RescueParams(image_id=image.id, ssh_keys=list(ssh_keys))
     for _ in range(TRIES_MAX):
