@@ -31,6 +31,7 @@ NOT_STORED = {
     "/images/files/{sha256}",
     "/instances/{uuid}/console",
     "/instances/{uuid}/load",
+    "/instances/{uuid}/screenshot",
     "/nodes/{name}/load-history",
     "/placements/stages",
     "/snapshots/{snapshot}/disk",

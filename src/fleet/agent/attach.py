@@ -1,4 +1,4 @@
-"""The node's side of attached consoles and screens: their seats, and a thread for each session."""
+"""The node's side of consoles, screens, screenshots and typed keys: their seats, and a thread for each session."""
 
 import threading
 import time
@@ -8,11 +8,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
+from fleet.agent.keys import Typist
 from fleet.agent.screen import ScreenPump
+from fleet.agent.screenshot import PictureSender
 from fleet.agent.serial_line import SerialLine
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.display import NoScreen
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.driver_errors import HypervisorError, refused
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.queue.pace import ScreenRates
 from fleet.queue.questions import Message
@@ -20,11 +22,18 @@ from fleet.telemetry import get_logger
 
 SESSIONS_MAX: Final = 32  # of each kind; the admin may exceed it
 SESSIONS_OF_NAMESPACE_MAX: Final = 8
+SCREENSHOTS_MAX: Final = 4  # each holds a whole picture, and one of the places for calls to QEMU
+SCREENSHOTS_OF_NAMESPACE_MAX: Final = 3
 TAKE_OVER_SECONDS: Final = 2.0
 FORBIDDEN: Final = (
     "the node's Redis account may not publish console output; an operator must apply the rules of `fleet ctl redis-acl`"
 )
-_COUNTED_AS: Final = {SessionKind.SERIAL: "consoles attached", SessionKind.SCREEN: "screens open"}
+_COUNTED_AS: Final = {
+    SessionKind.SERIAL: "consoles attached",
+    SessionKind.SCREEN: "screens open",
+    SessionKind.SCREENSHOT: "screenshots in progress",
+    SessionKind.KEYS: "requests to type in progress",
+}
 
 _log = get_logger(__name__)
 
@@ -37,7 +46,7 @@ class _Session(Protocol):
 
 @dataclass(eq=False)
 class _Seat:
-    """The right to use one guest's serial port, or its screen."""
+    """The right to one session with a guest."""
 
     kind: SessionKind
     namespace: str  # of the caller
@@ -50,7 +59,14 @@ class _TooMany(Exception):
 
 
 class Consoles:
-    """The sessions of one node. A new session for a guest replaces the old one, whose client may be gone."""
+    """The sessions of one node.
+
+    | a second session of a kind with one guest | |
+    |---|---|
+    | console, screen | replaces the first, whose client may be gone |
+    | keys | is refused, so that two texts do not mix |
+    | screenshot | runs beside the first |
+    """
 
     def __init__(self, driver: Hypervisor, open_channel: Callable[[int, str, SessionKind], ConsoleChannel]) -> None:
         self._driver = driver
@@ -61,7 +77,7 @@ class Consoles:
 
     def attach(self, question: Message) -> Message:
         """Answer the question of `services/operations/node/attach.py`, and leave the session running."""
-        kind = SessionKind.SCREEN if SessionKind.SCREEN in question else SessionKind.SERIAL
+        kind = next(kind for kind in SessionKind if kind in question)
         try:
             return self._begin(question, kind)
         except _TooMany as limit:
@@ -92,7 +108,9 @@ class Consoles:
             deadline = time.monotonic() + TAKE_OVER_SECONDS
             for predecessor in predecessors:
                 predecessor.vacated.wait(max(0.0, deadline - time.monotonic()))
-            session = self._open(seat, uuid)
+            if kind is SessionKind.KEYS and not all(other.vacated.is_set() for other in predecessors):
+                raise refused("another request is typing on this guest; try again when it has ended")
+            session = self._open(seat, question)
             if isinstance(session, NoScreen):
                 return {"no_screen": session}
             on_error.callback(session.close)
@@ -100,7 +118,14 @@ class Consoles:
             on_error.pop_all()
         return {}
 
-    def _open(self, seat: _Seat, uuid: str) -> _Session | NoScreen:
+    def _open(self, seat: _Seat, question: Message) -> _Session | NoScreen:
+        uuid = question[seat.kind]
+        if seat.kind is SessionKind.SCREENSHOT:
+            picture = self._driver.screenshot(uuid, question["head"])
+            return picture if isinstance(picture, NoScreen) else PictureSender(picture)
+        if seat.kind is SessionKind.KEYS:
+            keyboard = self._driver.open_keyboard(uuid)
+            return keyboard if isinstance(keyboard, NoScreen) else Typist(keyboard, question["interval_ms"])
         if seat.kind is SessionKind.SERIAL:
             return SerialLine(self._driver.open_serial_port(uuid))
         screen = self._driver.open_screen(uuid)
@@ -111,14 +136,17 @@ class Consoles:
     def _take_seat(self, seat: _Seat, uuid: str, *, is_admin: bool) -> list[_Seat]:
         """Return the seats that it replaces. Those that should have left already count against the limits."""
         counted = _COUNTED_AS[seat.kind]
+        is_screenshot = seat.kind is SessionKind.SCREENSHOT
+        of_namespace_max = SCREENSHOTS_OF_NAMESPACE_MAX if is_screenshot else SESSIONS_OF_NAMESPACE_MAX
+        of_node_max = SCREENSHOTS_MAX if is_screenshot else SESSIONS_MAX
         with self._lock:
             seats = {other: guest for other, guest in self._seats.items() if other.kind is seat.kind}
-            predecessors = [other for other, guest in seats.items() if guest == uuid]
+            predecessors = [other for other, guest in seats.items() if guest == uuid and not is_screenshot]
             staying = [other for other in seats if other not in predecessors[-1:]]
-            if sum(1 for other in staying if other.namespace == seat.namespace) >= SESSIONS_OF_NAMESPACE_MAX:
-                raise _TooMany(f"the namespace has {SESSIONS_OF_NAMESPACE_MAX} {counted} on this node")
-            if len(staying) >= SESSIONS_MAX and not is_admin:
-                raise _TooMany(f"the instance's node has {SESSIONS_MAX} {counted}")
+            if sum(1 for other in staying if other.namespace == seat.namespace) >= of_namespace_max:
+                raise _TooMany(f"the namespace has {of_namespace_max} {counted} on this node")
+            if len(staying) >= of_node_max and not is_admin:
+                raise _TooMany(f"the instance's node has {of_node_max} {counted}")
             self._seats[seat] = uuid
             return predecessors
 

@@ -16,6 +16,7 @@ from fleet.measure.load_history import LoadHistory
 from fleet.model.disks import disks_from_json
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.queue.console import SessionKind
 from fleet.queue.questions import ANSWER_SECONDS, Message
 from fleet.services.operations.node.node_queries import LIMIT_MAX
 
@@ -35,7 +36,7 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
     """`services/operations/node/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
         return {}
-    if ("attach" in question or "screen" in question) and consoles is not None:
+    if any(kind in question for kind in SessionKind) and consoles is not None:
         return consoles.attach(question)
     if ("load" in question or "node_load" in question) and blobs_path is not None:
         return _load(blobs_path, question)

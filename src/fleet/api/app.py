@@ -58,6 +58,7 @@ from fleet.api.routers import (
     recreate,
     rescue,
     rules,
+    screenshots,
     snapshot_imports,
     snapshot_pieces,
     snapshot_policies,
@@ -70,7 +71,7 @@ from fleet.api.routers import (
 from fleet.api.shakenfist import entry as shakenfist
 from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.api.tenant_view import TenantView
-from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle
+from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle, ScreenRequests
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.queue.pace import ScreenRates
@@ -94,6 +95,7 @@ _ROUTERS: Final = (
     instance_groups,
     data_disks,
     rescue,
+    screenshots,
     placements,
     nodes,
     namespaces,
@@ -166,6 +168,8 @@ def create_app(
     app.state.attached_consoles = AttachedConsoles()
     app.state.open_screens = AttachedConsoles("screens open")
     app.state.screen_rates = ScreenRates()
+    app.state.screenshots = ScreenRequests("requests for screenshots")
+    app.state.typings = ScreenRequests("requests to type")
     return app
 
 

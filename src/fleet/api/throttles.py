@@ -4,11 +4,14 @@ import math
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Final, TypeVar
 
 from anyio import CapacityLimiter, Semaphore
 from anyio.to_thread import run_sync
+from limits import RateLimitItemPerSecond
+from limits.storage import MemoryStorage
+from limits.strategies import MovingWindowRateLimiter
 from starlette.responses import Response
 
 from fleet.model.errors import RateLimited
@@ -20,6 +23,7 @@ EXPLAIN_CPU_SHARE: Final = 0.2
 EXPLAIN_BURST_SECONDS: Final = 5.0
 CONSOLES_MAX: Final = 128  # the admin may exceed it
 CONSOLES_OF_NAMESPACE_MAX: Final = 16
+SCREEN_REQUESTS_RATE: Final = RateLimitItemPerSecond(30, 10)  # 30 in 10 s; each costs an event, and work of QEMU
 
 
 class CpuThrottle:
@@ -115,3 +119,27 @@ class AttachedConsoles:
             yield
         finally:
             self._by_namespace -= Counter([caller.namespace])  # this form removes a count of zero
+
+
+class ScreenRequests:
+    """Limits the screenshots, or the requests to type, of each namespace in this process."""
+
+    def __init__(self, requests: str) -> None:
+        self._requests = requests  # what a refusal calls them
+        self._rate = MovingWindowRateLimiter(MemoryStorage())
+        self._running = AttachedConsoles(f"{requests} in progress")
+        self.threads = ConsoleThreads()
+
+    @contextmanager
+    def admit(self, caller: Caller) -> Iterator[None]:
+        if not self._rate.hit(SCREEN_REQUESTS_RATE, caller.namespace):
+            has_room_at = self._rate.get_window_stats(SCREEN_REQUESTS_RATE, caller.namespace).reset_time
+            wait = max(1, math.ceil(has_room_at - time.time()))
+            detail = f"this namespace has sent too many {self._requests}; try again in {wait} seconds"
+            raise RateLimited(detail, retry_after_seconds=wait)
+        with ExitStack() as held:
+            try:
+                held.enter_context(self._running.hold(caller))
+            except RateLimited as limit:
+                raise RateLimited(limit.detail, retry_after_seconds=1) from None
+            yield

@@ -23,6 +23,7 @@ COMMANDS: Final[Mapping[str, Sequence[str]]] = {
     **dict.fromkeys(("grow", "extend", "expand"), ("resize",)),
     **dict.fromkeys(("exec", "shell", "login"), ("ssh",)),
     **dict.fromkeys(("attach", "serial", "terminal", "vnc"), ("console",)),
+    **dict.fromkeys(("send-key", "sendkey", "send-keys", "type"), ("keys",)),
     "ls": ("list",),
     "move": ("migrate",),
 }

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Required, TypedDict, Unpack
+from typing import Any, Final, Required, TypedDict, Unpack
 
 from fleet.client import waiting
 from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse, WaitError, WaitFailed
@@ -18,9 +18,11 @@ from fleet.client.records import (
     Top,
     UpdatedInstance,
 )
-from fleet.client.routes import segment, without_none
+from fleet.client.routes import segment, with_query, without_none
 from fleet.client.session import Session
 from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, OnPoll
+
+TYPING_SECONDS: Final = 270.0  # the API stops typing a little earlier
 
 InstanceReference = str | Instance
 """A uuid, a name or a record. For the admin, a name must be unique among all namespaces."""
@@ -418,6 +420,21 @@ class Instances:
     def console(self, instance: InstanceReference, *, offset: int = 0, limit: int | None = None) -> ConsoleText:
         """Read `limit` bytes of the console log. A negative `offset` counts from its end."""
         return ConsoleText.of(self._session.get(f"{instance_path(instance)}/console", offset=offset, limit=limit))
+
+    def screenshot(self, instance: InstanceReference, *, head: int = 1) -> bytes:
+        """Return a PNG of the guest's screen. `head` chooses among several monitors."""
+        picture = bytearray()
+        self._session.download(with_query(f"{instance_path(instance)}/screenshot", {"head": head}), picture.extend)
+        return bytes(picture)
+
+    def send_keys(
+        self, instance: InstanceReference, *keys: str, text: str = "", interval_ms: int | None = None
+    ) -> None:
+        """Type `text` for a US layout, then press `keys`, such as `"ctrl-alt-del"`. Return after the last press."""
+        body = without_none(text=text or None, keys=keys or None, interval_ms=interval_ms)
+        response = self._session.send("POST", f"{instance_path(instance)}/keys", body, timeout=TYPING_SECONDS)
+        if not response.ok:  # `request` would keep the text in its exception
+            raise response.error(f"{instance_path(instance)}/keys")
 
     def list(
         self,

@@ -29,6 +29,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
+from fleet.model.keyboard import KeyPress
 from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
@@ -40,6 +41,10 @@ from fleet.model.virtual_hardware import VirtualHardware
 from fleet.storage.incoming import IncomingFile
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
+SCREENSHOT_SECONDS: Final = 8
+SCREENSHOT_BYTES_MAX: Final = 16 * 1024**2
+PNG_SIGNATURE: Final = b"\x89PNG\r\n\x1a\n"
+PNG_END: Final = b"IEND\xaeB`\x82"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -223,6 +228,13 @@ class SerialPort(Protocol):
         """It waits if the guest has left much input unread."""
 
     def close(self) -> None: ...
+
+
+class Keyboard(Protocol):
+    """The keyboard of one run of a guest."""
+
+    def press(self, keys: KeyPress, interval_ms: int) -> None:
+        """Press and release the keys, then give the guest time for them; REFUSED if it takes no keys now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -624,6 +636,14 @@ class Hypervisor(Protocol):
 
     def open_screen(self, uuid: str) -> socket.socket | NoScreen:
         """Connect to the guest's VNC server, which asks for no password; REFUSED if the guest does not run."""
+        return NoScreen.NO_DISPLAY
+
+    def screenshot(self, uuid: str, head: int) -> bytes | NoScreen:
+        """Return a PNG of one monitor, counted from 1; REFUSED unless the guest runs or is paused."""
+        return NoScreen.NO_DISPLAY
+
+    def open_keyboard(self, uuid: str) -> Keyboard | NoScreen:
+        """REFUSED if the guest takes no keys now."""
         return NoScreen.NO_DISPLAY
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:

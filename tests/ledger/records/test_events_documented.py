@@ -538,6 +538,8 @@ def attached(db: Database) -> None:
     instance = replace(instances.get(db, made.uuid), state=InstanceState.RUNNING)
     for kind in (SessionKind.SERIAL, SessionKind.SCREEN):
         attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance, kind), Ending.DETACHED)
+    for kind in (SessionKind.SCREENSHOT, SessionKind.KEYS):
+        attach.attach(ctx, Caller(namespace="system", key="a"), instance, kind)
 
 
 def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import Any
 
 from fleet.agent.attach import Consoles
 from fleet.agent.questions import answer_question
@@ -57,8 +58,9 @@ class EchoDriver:
 
 
 @contextmanager
-def serving_consoles(redis_url: str, node_id: int) -> Iterator[EchoDriver]:
-    driver = EchoDriver()
+def serving_consoles(redis_url: str, node_id: int, driver: Any = None) -> Iterator[Any]:
+    """Yield the driver, by default an `EchoDriver`."""
+    driver = driver or EchoDriver()
     consoles = Consoles(driver, partial(ConsoleChannel.of_worker, redis_url))
     answer = partial(answer_question, lambda _node: driver, "", consoles=consoles)
     stop = threading.Event()

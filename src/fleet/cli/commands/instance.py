@@ -11,6 +11,7 @@ from fleet.cli import completion, node_scope
 from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
 from fleet.cli.commands.recreate import recreate
+from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
 from fleet.cli.commands.ssh import ssh
 from fleet.cli.console_log import print_log
 from fleet.cli.dry_run import ExitCode, require_dry_run
@@ -430,6 +431,10 @@ def show_console(
         attach_terminal(cli, found, escape_key)
     else:
         print_log(cli, found, follow=follow)
+
+
+app.command()(screenshot)
+app.command(epilog=KEYS_EXAMPLES)(keys)
 
 
 @app.command()

@@ -24,6 +24,7 @@ from fleet.hypervisor.contract import (
     Grace,
     GuestInfo,
     Hypervisor,
+    Keyboard,
     MigrationSpec,
     SerialPort,
 )
@@ -49,7 +50,9 @@ from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS
+from fleet.hypervisor.libvirt.guest.keyboard import open_keyboard
 from fleet.hypervisor.libvirt.guest.screen import open_screen
+from fleet.hypervisor.libvirt.guest.screenshot import take_screenshot
 from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -547,6 +550,12 @@ class LibvirtHypervisor(Hypervisor):
 
     def open_screen(self, uuid: str) -> socket.socket | NoScreen:
         return open_screen(self._link, uuid)
+
+    def screenshot(self, uuid: str, head: int) -> bytes | NoScreen:
+        return take_screenshot(self._link, uuid, head)
+
+    def open_keyboard(self, uuid: str) -> Keyboard | NoScreen:
+        return open_keyboard(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._storage.home(uuid).folder, part)

@@ -175,6 +175,8 @@ export const INSTANCES = {
   "console attached": () => "The serial console was opened",
   "console detached": ({ seconds, reason }) =>
     `The serial console was closed${after(seconds)}${because(DETACHMENTS[reason])}`,
+  "screenshot taken": () => "A screenshot was taken",
+  "keys sent": () => "Keys were sent to the guest",
   "screen opened": () => "The screen was opened",
   "screen closed": ({ seconds, reason }) => `The screen was closed${after(seconds)}${because(DETACHMENTS[reason])}`,
 

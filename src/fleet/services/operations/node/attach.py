@@ -23,11 +23,13 @@ from fleet.services.operations.obstacles import require_machine
 
 FORBIDDEN: Final = "the API's Redis account may not subscribe to consoles; an operator must give it `+subscribe`"
 SCREENS_OF_NAMESPACE_MAX: Final = 16  # in the whole cluster; each can hold one window of Redis's memory
-# The events at the start and at the end of a session.
-_EVENTS: Final = {
-    SessionKind.SERIAL: ("console attached", "console detached"),
-    SessionKind.SCREEN: ("screen opened", "screen closed"),
+_START_EVENTS: Final = {
+    SessionKind.SERIAL: "console attached",
+    SessionKind.SCREEN: "screen opened",
+    SessionKind.SCREENSHOT: "screenshot taken",
+    SessionKind.KEYS: "keys sent",
 }
+_END_EVENTS: Final = {SessionKind.SERIAL: "console detached", SessionKind.SCREEN: "screen closed"}
 
 
 class _AttachAnswer(BaseModel, defer_build=True):
@@ -45,19 +47,13 @@ class Attachment:
     began: float  # monotonic
 
 
-def attach(ctx: Context, caller: Caller, instance: InstanceView, kind: SessionKind = SessionKind.SERIAL) -> Attachment:
-    """Open a session and audit it. The caller must end it with `detach`."""
-    attachment = open_session(ctx, caller, instance, kind)
-    opened, _ = _EVENTS[kind]
-    with ExitStack() as on_error:
-        on_error.callback(attachment.channel.close, Ending.DETACHED)
-        _audit(ctx, attachment, opened)
-        on_error.pop_all()
-    return attachment
+def attach(
+    ctx: Context, caller: Caller, instance: InstanceView, kind: SessionKind = SessionKind.SERIAL, **details: int
+) -> Attachment:
+    """Open a session and audit it. `details` join the question to the node's worker.
 
-
-def open_session(ctx: Context, caller: Caller, instance: InstanceView, kind: SessionKind) -> Attachment:
-    """Return when the node's worker serves the channel. The caller must close it."""
+    The caller must close the channel, and end a console or a screen with `detach`.
+    """
     node_id = _node_of_running_guest(ctx, instance, kind)
     session = ctx.new_uuid()
     with _queue_errors():
@@ -71,6 +67,7 @@ def open_session(ctx: Context, caller: Caller, instance: InstanceView, kind: Ses
         "node_id": node_id,
         "namespace": caller.namespace,
         "is_admin": caller.is_admin,
+        **details,
     }
     state = str(instance.state)
     with ExitStack() as on_error:
@@ -79,9 +76,11 @@ def open_session(ctx: Context, caller: Caller, instance: InstanceView, kind: Ses
             _count_screen(channel, caller)
         answer = ask_node(ctx, node_id, question, _AttachAnswer, state=state)
         if answer.limit is not None:
-            raise RateLimited(f"{answer.limit}, which is the limit")
+            retry_after_seconds = None if kind in _END_EVENTS else 1  # the other sessions end by themselves
+            raise RateLimited(f"{answer.limit}, which is the limit", retry_after_seconds=retry_after_seconds)
         if answer.no_screen is not None:
             raise Conflict(PROBLEMS[answer.no_screen], state=state, cause=str(answer.no_screen))
+        _audit(ctx, attachment, _START_EVENTS[kind])
         on_error.pop_all()
     return attachment
 
@@ -89,7 +88,7 @@ def open_session(ctx: Context, caller: Caller, instance: InstanceView, kind: Ses
 def detach(ctx: Context, attachment: Attachment, ending: Ending) -> None:
     """Audit the end of a session whose channel is closed. If the database is away, only the log has it."""
     facts = {"reason": str(ending), "seconds": round(ctx.elapsed() - attachment.began)}
-    _, closed = _EVENTS[attachment.kind]
+    closed = _END_EVENTS[attachment.kind]
     try:
         _audit(ctx, attachment, closed, **facts)
     except DatabaseUnavailable:

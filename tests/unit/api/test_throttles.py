@@ -1,0 +1,45 @@
+"""The limits on screenshots and on requests to type."""
+
+from contextlib import ExitStack
+
+import pytest
+from limits import RateLimitItemPerHour
+
+from fleet.api import throttles
+from fleet.model.errors import RateLimited
+from fleet.services.access.authentication import Caller
+
+GREEDY = Caller(namespace="greedy", key="a")
+MODEST = Caller(namespace="modest", key="a")
+
+
+def test_namespace_that_asks_a_thousand_times_limits_only_itself(monkeypatch):
+    monkeypatch.setattr(throttles, "SCREEN_REQUESTS_RATE", RateLimitItemPerHour(30))  # no window ends in this test
+    requests = throttles.ScreenRequests("requests to type")
+    waits = []
+
+    for _ in range(1000):
+        try:
+            with requests.admit(GREEDY):
+                pass
+        except RateLimited as refusal:
+            waits.append(refusal.extra["retry_after_seconds"])
+
+    assert len(waits) == 970
+    assert min(waits) >= 1
+    with requests.admit(MODEST):
+        pass
+
+
+def test_requests_in_progress_are_limited_until_they_end():
+    requests = throttles.ScreenRequests("requests to type")
+    with ExitStack() as running:
+        for _ in range(throttles.CONSOLES_OF_NAMESPACE_MAX):
+            running.enter_context(requests.admit(GREEDY))
+
+        with pytest.raises(RateLimited, match="16 requests to type in progress") as refused:
+            running.enter_context(requests.admit(GREEDY))
+
+    assert refused.value.extra == {"retry_after_seconds": 1}
+    with requests.admit(GREEDY):
+        pass
