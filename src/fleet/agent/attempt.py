@@ -34,7 +34,14 @@ REPEAT_SECONDS: Final = 0.5
 RENEWAL_SECONDS: Final = 60.0  # between two renewals of the deadlines that depend on a copy
 # These work with the QEMU that the node runs already, or only read the disks.
 _WITHOUT_NEW_WRITER: Final = frozenset(
-    {OperationKind.STOP, OperationKind.SLEEP, OperationKind.SNAPSHOT, OperationKind.FORK, OperationKind.MIGRATE}
+    {
+        OperationKind.STOP,
+        OperationKind.SLEEP,
+        OperationKind.SNAPSHOT,
+        OperationKind.FORK,
+        OperationKind.MIGRATE,
+        OperationKind.CHANGE_DISC,
+    }
 )
 
 _log = get_logger(__name__)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from fleet.agent import update
+from fleet.agent import discs, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -22,6 +22,12 @@ _log = get_logger(__name__)
 def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     """Start or restore the guest's own system."""
     boot(attempt, equipment, partial(attempt.driver.start, attempt.instance_uuid, attempt.start_progress))
+
+
+def start_from_disc(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+    if equipment is not None:
+        discs.fetch(attempt, equipment.spec.disc_in(1))
+    boot(attempt, equipment, partial(attempt.driver.start_from_disc, attempt.instance_uuid, attempt.start_progress))
 
 
 def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Callable[[], None]) -> None:
@@ -57,6 +63,7 @@ def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
+        attempt.driver.put_virtual_hardware(discs.fetch_or_eject(attempt, equipment.spec))
         update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, equipment.spec.record)
 
 

@@ -7,7 +7,7 @@ arrived. So the guest's location is certain even after a lost answer or a crash.
 from base64 import b64decode
 from contextlib import suppress
 
-from fleet.agent import hardware, resize, sleep, update
+from fleet.agent import discs, hardware, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
@@ -47,6 +47,10 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         spec = job.definition.require()
         _require_cpu(attempt, job)
         attempt.fetch_image(spec)
+        if job.running or job.sleeping:
+            discs.fetch_for_running_guest(attempt, spec)
+        else:
+            discs.fetch_or_eject(attempt, spec)
         buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables or attempt.driver.has_local_variables(spec.uuid, spec.pool):
             variables = attempt.call(migrate.variables)

@@ -11,6 +11,7 @@ from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
+from fleet.model.operation_params import PowerParams
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import CutCause
 from fleet.services.operations.boot.hardware import Equipment
@@ -83,7 +84,10 @@ def _start(attempt: OperationAttempt, job: PowerJob) -> None:
         if domain.state.holds_capacity:
             attempt.driver.stop(attempt.instance_uuid, force=True)  # only a new process reads a new seed
         hardware.renew_networks(attempt)
-    hardware.start(attempt, job.equipment)
+    if PowerParams.of(attempt.leased.params).from_disc:
+        hardware.start_from_disc(attempt, job.equipment)
+    else:
+        hardware.start(attempt, job.equipment)
 
 
 def _require_ready(attempt: OperationAttempt, job: PowerJob) -> None:
@@ -118,8 +122,10 @@ def _announce_cut(attempt: OperationAttempt, job: PowerJob, cause: CutCause) -> 
 
 
 def _awaits_start(attempt: OperationAttempt, job: PowerJob) -> bool:
-    """Whether the guest has a pending resize, an outdated seed, or a disk that it had no port for."""
+    """Whether the guest has a pending resize, an outdated seed, other virtual hardware, or a disk without a port."""
     if job.sizes and job.sizes.is_pending:
+        return True
+    if job.equipment and not attempt.driver.put_virtual_hardware(job.equipment.spec):
         return True
     record = job.equipment.spec.record if job.equipment else None
     if (

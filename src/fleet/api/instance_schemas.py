@@ -1,7 +1,7 @@
 """The bodies, queries and answers of `/instances`."""
 
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
@@ -204,7 +204,8 @@ class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=
     warnings: list[str] = Field(
         [],
         description="Present if a migration breaks the constraints of other instances, "
-        "or leaves a device's data behind, or a restore installs the snapshot of another instance",
+        "or leaves a device's data behind, or a restore installs the snapshot of another instance, "
+        "or a disc waits for the guest's next start",
     )
 
 
@@ -233,6 +234,12 @@ class InstanceSearch(Paging):
         if self.uuid:
             filters["uuids"] = [str(uuid) for uuid in self.uuid]
         return filters
+
+
+class StartBody(StrictModel):
+    boot: Literal["disk", "cdrom"] = Field(
+        "disk", description="`cdrom`: a stopped guest tries drive 1 first, once. Its next reboot begins with its disk"
+    )
 
 
 class StopBody(StrictModel):

@@ -146,7 +146,7 @@ class Accepted:
 
 class DiskChange(Accepted):
     def needs_restart(self) -> bool:
-        """Say whether the running guest gets an added disk only at its next start. Ask after `wait`."""
+        """Say whether the running guest gets an added disk or disc only at its next start. Ask after `wait`."""
         return self.operation_id is not None and Operations(self._session).get(self.operation_id).step == "next_start"
 
 
@@ -349,8 +349,19 @@ class Instances:
     def explain_migration(self, instance: InstanceReference, *, node: str | None = None) -> Explanation:
         return self._explain_again(instance, reason="migrate", node=node)
 
-    def start(self, instance: InstanceReference) -> Accepted:
-        return self._act(instance, "start")
+    def start(self, instance: InstanceReference, *, boot: str | None = None) -> Accepted:
+        """`boot="cdrom"`: a stopped guest tries drive 1 first, once."""
+        return self._act(instance, "start", without_none(boot=boot) or None)
+
+    def insert_cdrom(self, instance: InstanceReference, image: str, *, drive: int = 1) -> DiskChange:
+        """Put an ISO into a drive, in place of its disc. A guest without drives gets them at its next start."""
+        answer = self._place(f"{instance_path(instance)}/cdroms/{drive}", {"image": image}, method="PUT")
+        return DiskChange(self._session, answer, _name_of(instance), DISK_WAIT_SECONDS)
+
+    def eject_cdrom(self, instance: InstanceReference, *, drive: int = 1) -> Accepted:
+        """Empty a drive, even if the guest has locked its tray."""
+        answer = self._place(f"{instance_path(instance)}/cdroms/{drive}", None, method="DELETE")
+        return Accepted(self._session, answer, _name_of(instance), WAIT_SECONDS)
 
     def stop(
         self, instance: InstanceReference, *, force: bool = False, shutdown_seconds: int | None = None

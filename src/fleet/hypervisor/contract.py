@@ -13,9 +13,9 @@ A method that removes or replaces a disk on shared storage raises DISK_LOCKED wh
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from threading import Event
-from typing import Final, Protocol
+from typing import Final, Protocol, Self
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.copy import ReadableDisk
@@ -37,7 +37,7 @@ from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_request import StoredRequest
-from fleet.model.virtual_hardware import VirtualHardware
+from fleet.model.virtual_hardware import DRIVE_COUNT, VirtualHardware
 from fleet.storage.incoming import IncomingFile
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
@@ -120,6 +120,15 @@ class DomainSpec(HasRecord):
     @property
     def virtual_hardware(self) -> VirtualHardware:
         return VirtualHardware.of(self.request)
+
+    def disc_in(self, drive: int) -> Image | None:
+        """Drives count from 1."""
+        return dict(enumerate(self.discs, start=1)).get(drive)
+
+    def with_disc(self, drive: int, disc: Image | None) -> Self:
+        discs = [self.disc_in(number) for number in range(1, DRIVE_COUNT + 1)]
+        discs[drive - 1] = disc
+        return replace(self, discs=tuple(discs))
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:
@@ -325,6 +334,21 @@ class Hypervisor(Protocol):
 
         Like `create`, it first compares the guest's hardware with the host: HARDWARE_CHANGED or DEVICE_MISSING.
         Both call `progress` while a slow start lasts. A HypervisorError from `progress` aborts the start.
+        """
+
+    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
+        """Like `start` for a guest that is off, but this one boot tries drive 1 first. REFUSED if that is empty."""
+
+    def put_virtual_hardware(self, spec: DomainSpec) -> bool:
+        """Give a guest that is off the tablet, the drives and the discs of `spec`. Any other is left as it is.
+
+        Return whether it has that tablet and those drives. A disc that is missing at a start leaves its drive empty.
+        """
+
+    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+        """Give the drive what `spec` has in it, even if the guest has locked the tray. REFUSED if the guest is saved.
+
+        False: the guest runs without drives, and gets them at its next start.
         """
 
     def assign(self, spec: DomainSpec) -> None:

@@ -23,6 +23,7 @@ class PowerParams(StoredForm):
     power_cut: str | None = None  # the `CutCause`, once its worker has given up on the guest
     restart: int = 0  # of the start after a crash: its number among the restarts in a row
     stale_memory: bool = False  # it must discard the guest's memory; see `STALE_MEMORY`
+    from_disc: bool = False  # of a start: this one boot tries drive 1 first
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,6 +50,12 @@ class ForkParams(StoredForm):
 class RescueParams(StoredForm):
     image_id: str
     ssh_keys: list[str]  # empty: those of the instance
+
+
+@dataclass(frozen=True, kw_only=True)
+class DiscParams(StoredForm):
+    drive: int  # counts from 1
+    image_id: str | None = None  # None: an eject
 
 
 @dataclass(frozen=True, kw_only=True)

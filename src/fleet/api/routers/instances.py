@@ -22,6 +22,7 @@ from fleet.api.instance_schemas import (
     MigrateBody,
     MigrationPreview,
     RebootBody,
+    StartBody,
     StopBody,
     UpdatedAnswer,
     instance_answer,
@@ -77,6 +78,7 @@ OFFSET_MAX: Final = 2**53
 CHARACTER_BYTES_MAX: Final = 4
 POLL_SECONDS: Final = 0.05
 UNNAMED: Final = ForkBody()
+FROM_DISK: Final = StartBody()
 GRACEFUL: Final = StopBody()
 SOFT: Final = RebootBody()
 ANYWHERE: Final = MigrateBody()
@@ -150,7 +152,7 @@ def _answers(ctx: Context, caller: Caller, views: list[InstanceView]) -> list[In
     return [instance_answer(view, held.get(view.uuid), lacks.get(view.uuid, ())) for view in views]
 
 
-def _accepted(result: object) -> Response:
+def accepted_response(result: object) -> Response:
     answer = AcceptedAnswer.of(result)
     content = _with_warnings(answer.model_dump(exclude={"warnings"}), answer.warnings)
     if answer.operation_id is None:
@@ -257,7 +259,7 @@ def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_dis
     A protected instance is refused, and a pending one stops waiting. An adopted guest keeps its disks unless
     `delete_disks` is set.
     """
-    return _accepted(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
+    return accepted_response(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
 
 
 @router.get("/{uuid}/events", operation_id="instance_events", responses=errors(404))
@@ -283,9 +285,15 @@ def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expecte
 
 
 @router.post("/{uuid}/start", operation_id="instance_start", **OPERATION)
-def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
-    """Start an instance, restore a sleeping one, or resume a paused one. Does nothing if it is running or starting."""
-    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.START, by=caller.by))
+def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBody = FROM_DISK) -> Response:
+    """Start an instance, restore a sleeping one, or resume a paused one. Does nothing if it is running or starting.
+
+    The body is optional.
+    """
+    from_disc = body.boot == "cdrom"
+    return accepted_response(
+        change_power(ctx, uuid, caller.scope, OperationKind.START, from_disc=from_disc, by=caller.by)
+    )
 
 
 @router.post("/{uuid}/stop", operation_id="instance_stop", **OPERATION)
@@ -300,13 +308,13 @@ def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody 
         shutdown_seconds=body.shutdown_seconds,
         by=caller.by,
     )
-    return _accepted(stopping)
+    return accepted_response(stopping)
 
 
 @router.post("/{uuid}/reboot", operation_id="instance_reboot", **OPERATION)
 def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootBody = SOFT) -> Response:
     """Restart the guest. A stopped instance is refused. The body is optional."""
-    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, force=body.hard, by=caller.by))
+    return accepted_response(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, force=body.hard, by=caller.by))
 
 
 @router.post(
@@ -460,7 +468,7 @@ async def migrate(
         result = migrate_instance(
             ctx, instance, body.node, replaces_devices=caller.is_admin, bandwidth_mb=body.bandwidth_mb, by=caller.by
         )
-        return refused(result) if isinstance(result, Refusal) else _accepted(result)
+        return refused(result) if isinstance(result, Refusal) else accepted_response(result)
 
     if body.dry_run:
         throttle: CpuThrottle = request.app.state.explain_throttle

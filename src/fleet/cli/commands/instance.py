@@ -8,6 +8,8 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
+from fleet.cli.commands.cdrom import BootDevice
+from fleet.cli.commands.cdrom import app as cdrom_commands
 from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
 from fleet.cli.commands.recreate import recreate
@@ -45,6 +47,7 @@ from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 from fleet.names import qualified
 
 app = CommandGroup()
+app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of an instance.")
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
@@ -305,10 +308,19 @@ def adopt(
 
 
 @app.command()
-def start(cli: CliContext, *, instances: OptionalInstances = None, tags: TagOptions, waiting: WaitOptions) -> None:
+def start(
+    cli: CliContext,
+    *,
+    instances: OptionalInstances = None,
+    tags: TagOptions,
+    waiting: WaitOptions,
+    boot: Annotated[
+        BootDevice | None, Option(help="cdrom: try drive 1 first, once; the next reboot begins with the disk")
+    ] = None,
+) -> None:
     """Start stopped instances, restore sleeping ones, and resume paused ones."""
     tagged = tags.select(cli, has_names=bool(instances))
-    _change(cli, instances or tagged, waiting, "/start")
+    _change(cli, instances or tagged, waiting, "/start", without_none(boot=boot) or None)
 
 
 @app.command()

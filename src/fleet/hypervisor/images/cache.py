@@ -1,4 +1,4 @@
-"""A node's image cache: each file is downloaded once, verified, and kept while a disk is based on it.
+"""A node's image cache: each file is downloaded once, verified, and kept while a disk or a drive needs it.
 
 Each file has one byte in the folder's lock file. Downloads and evictions lock it exclusively; creates share the lock.
 A download has its own thread, so the create that began it can leave at any time. It ends when nobody waits for it.
@@ -92,6 +92,9 @@ class ImageCache:
         """Return where `holding` puts the image's disk. None: it is a kernel."""
         (_, path), *_ = _paths(self.folder, image)
         return None if image.initrd else path
+
+    def disc_paths(self, discs: Sequence[Image | None]) -> tuple[Path | None, ...]:
+        return tuple(None if disc is None else self.disk_path(disc) for disc in discs)
 
     def complete_files(self) -> list[Path]:
         """The stem of each path is the file's digest."""

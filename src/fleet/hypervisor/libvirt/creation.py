@@ -1,7 +1,7 @@
 """The part of the libvirt driver that creates a guest, or prepares its arrival."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -129,7 +129,9 @@ class GuestCreation:
         _require_data(volumes, spec)
         spec = for_present_disk(root, spec)
         saved_variables.load(root)
-        with self._holding_image(spec, progress) as image:
+        with self._holding_image(spec, progress) as image, ExitStack() as held:
+            for disc in spec.discs:
+                held.enter_context(self.images.holding(disc, progress))
             shared = self.confinement.read_shared_cpus(spec.hardware.cell)
             xml = ""
             try:
@@ -138,7 +140,8 @@ class GuestCreation:
                     files = write_guest_files(home, volumes, spec, image, progress)
                 if spec.starts:
                     require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])
-                files = replace(files, uefi=firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors))
+                uefi = firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors)
+                files = replace(files, uefi=uefi, discs=self.images.disc_paths(spec.discs))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
                 start = partial(self._start_new, spec=spec, xml=xml)

@@ -45,6 +45,7 @@ from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
 from fleet.hypervisor.libvirt.disks.move import DiskMoves
 from fleet.hypervisor.libvirt.disks.snapshot import sockets_folder
 from fleet.hypervisor.libvirt.domain_list import read_domains
+from fleet.hypervisor.libvirt.drives import GuestDrives
 from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
@@ -115,6 +116,7 @@ class LibvirtHypervisor(Hypervisor):
         self._cpu_features = CpuFeatures(self._link)
         self._confinement = Confinement(self._link, self.dedicated_cpus)
         self._hardware = GuestHardware(self._link, self._confinement)
+        self._drives = GuestDrives(self._link, self.images)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
         self._variables = VariableCopies(self._link, self._storage)
@@ -210,7 +212,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
-            features += [Feature.REVIVE, Feature.SCREEN]
+            features += [Feature.REVIVE, Feature.DRIVES, Feature.SCREEN]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -278,6 +280,18 @@ class LibvirtHypervisor(Hypervisor):
         self._access.catch_up(uuid)
         self._rescue.remove_forgotten(uuid)
         power.start(self._link, uuid, self._prepare_start, progress)
+
+    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
+        self._access.catch_up(uuid)
+        self._rescue.remove_forgotten(uuid)
+        power.start_from_disc(self._link, uuid, self._prepare_start, progress)
+
+    def put_virtual_hardware(self, spec: DomainSpec) -> bool:
+        return self._drives.put_virtual_hardware(spec)
+
+    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+        self._access.catch_up(spec.uuid)
+        return self._drives.change_disc(spec, drive)
 
     def assign(self, spec: DomainSpec) -> None:
         self._hardware.assign(spec)

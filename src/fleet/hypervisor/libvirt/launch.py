@@ -26,7 +26,9 @@ def is_starting(lib: Any, domain: Any) -> bool:
     return tuple(domain.state()) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_STARTING_UP)
 
 
-def boot(link: LibvirtConnection, domain: Any, rewrite: Callable[[str], str] | None = None) -> None:
+def boot(
+    link: LibvirtConnection, domain: Any, rewrite: Callable[[str], str] | None = None, *, paused: bool = False
+) -> None:
     """Start a defined domain without saved memory. Use it inside `follow`. `rewrite` applies to this start only."""
     lib = link.libvirt
     connection = domain.connect()
@@ -34,10 +36,11 @@ def boot(link: LibvirtConnection, domain: Any, rewrite: Callable[[str], str] | N
     live_xml = tuned_xml(stored_xml, link.host(connection), native_io=has_room_for_native_io())
     if rewrite is not None:
         live_xml = rewrite(live_xml or stored_xml)
+    flags = lib.VIR_DOMAIN_START_PAUSED if paused else 0
     if live_xml is None:
-        domain.create()
+        domain.createWithFlags(flags)
         return
-    started = connection.createXML(live_xml)
+    started = connection.createXML(live_xml, flags)
     if not started.isPersistent():
         destroy(lib, started)
         raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"domain {domain.UUIDString()} was deleted during its start")

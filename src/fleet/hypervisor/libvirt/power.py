@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.libvirt import launch, managed_save, resizing
+from fleet.hypervisor.libvirt.boot import from_disc
 from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
 from fleet.hypervisor.libvirt.guest import arrival
@@ -49,6 +50,26 @@ def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], pr
     launch.await_earlier(link, uuid, progress)
     managed_save.restore(link, uuid, prepare, progress)
     link.on_domain(uuid, continue_if_paused, START_SECONDS, lane=Lane.GUEST)
+    launch.follow(link, uuid, power_on, link.seconds_for(uuid, power_limits.START), progress)
+    link.changed(uuid)
+
+
+def start_from_disc(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], progress: Progress) -> None:
+    def power_on(connection: Any) -> None:
+        domain = link.find(connection, uuid)
+        if domain is None:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+        if domain_state(*domain.state()) in ENDED:
+            destroy(link.libvirt, domain)
+        if not domain.isActive():
+            if domain.hasManagedSaveImage():
+                raise refused("the guest is asleep; stop it first")
+            prepare(domain)
+        elif not from_disc.is_unfinished(link.libvirt, domain):
+            return
+        from_disc.boot(link, domain)
+
+    launch.await_earlier(link, uuid, progress)
     launch.follow(link, uuid, power_on, link.seconds_for(uuid, power_limits.START), progress)
     link.changed(uuid)
 

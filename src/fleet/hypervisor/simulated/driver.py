@@ -89,6 +89,8 @@ class SimulatedHypervisor(Hypervisor):
             disk_ids=spec.disk_ids,
         )
         with self._call("create") as state:
+            if spec.uuid not in state.domains:
+                state.put_discs(spec)
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
             state.write_files(spec.uuid, spec.disks)
             if spec.own_disk:
@@ -223,6 +225,29 @@ class SimulatedHypervisor(Hypervisor):
     def start(self, uuid: str, progress: Progress = no_progress) -> None:
         with self._call("start") as state:
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None, paused_by=None)
+
+    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
+        if not any(read_state(self.path).discs.get(uuid, ())[:1]):
+            raise refused("the guest has no disc in drive 1")
+        self.start(uuid, progress)
+
+    def put_virtual_hardware(self, spec: DomainSpec) -> bool:
+        """A simulated guest has no tablet."""
+        if not spec.virtual_hardware.drives and spec.uuid not in read_state(self.path).discs:
+            return True
+        with self._locked() as state:
+            domain = state.get(spec.uuid)
+            if not domain.state.holds_capacity and domain.stopped_by != StopCause.SAVED:
+                state.put_discs(spec)
+            return spec.virtual_hardware.drives == (spec.uuid in state.discs)
+
+    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+        with self._call("change_disc") as state:
+            state.require_awake(spec.uuid)
+            if state.get(spec.uuid).state.holds_capacity and spec.uuid not in state.discs:
+                return False
+            state.put_discs(spec)
+        return True
 
     def assign(self, spec: DomainSpec) -> None:
         with self._call("assign") as state:
@@ -471,20 +496,24 @@ class SimulatedHypervisor(Hypervisor):
         destination = simulated_hypervisor(self.path.parent, spec.endpoint.uri)
         with suppress(FileNotFoundError):
             self._disks_of(spec.uuid).rename(destination._disks_of(spec.uuid))  # noqa: SLF001 - it is of this class
+        source = read_state(self.path)
         destination.put(
             replace(domain, hardware=hardware, gpu_uuids=(), detached_disks=()),
-            own_disk=spec.uuid in read_state(self.path).own_disks,
+            own_disk=spec.uuid in source.own_disks,
+            discs=source.discs.get(spec.uuid),
         )
         with self._call("migrate", delayed=False) as state:
             state.domains.pop(spec.uuid, None)
             state.remove_files(spec.uuid, spec.shared_pools)  # only the node of the guest lists a shared file
 
-    def put(self, domain: Domain, *, own_disk: bool = False) -> None:
+    def put(self, domain: Domain, *, own_disk: bool = False, discs: list[str] | None = None) -> None:
         with self._locked() as state:
             state.domains[domain.uuid] = domain
             state.write_files(domain.uuid, domain.disks)
             if own_disk:
                 state.own_disks.add(domain.uuid)
+            if discs is not None:
+                state.discs[domain.uuid] = discs
 
     @contextmanager
     def _call(self, call: Call, *, delayed: bool = True) -> Iterator[SimulatedState]:

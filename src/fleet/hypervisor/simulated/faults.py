@@ -29,6 +29,7 @@ Call = Literal[
     "move_disk",
     "rescue",
     "remove_rescue",
+    "change_disc",
 ]
 Wait = Literal[
     "fetch_image", "shutdown"

@@ -6,12 +6,14 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.disk_rules import asleep
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.sizes import GuestSizes, Size, live_size
 from fleet.model.stored_request import without_fields
+from fleet.model.virtual_hardware import without_empty_end
 
 FORMAT: Final = 1
 # compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
@@ -39,6 +41,7 @@ class SimulatedState:
     own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
     data_files: dict[str, dict[str, Disk]] = field(default_factory=dict)  # by uuid and name; they can outlast a domain
     rescues: set[str] = field(default_factory=set)  # the domains that run a rescue system
+    discs: dict[str, list[str]] = field(default_factory=dict)  # their names by drive, for each domain that has drives
 
     def get(self, uuid: str) -> Domain:
         if uuid not in self.domains:
@@ -76,6 +79,11 @@ class SimulatedState:
         root, *data_disks = disks.values()
         self.domains[uuid] = replace(domain, disk_gb=root.size_gb, pool=root.pool, data_disks=tuple(data_disks))
         self.write_files(uuid, [disk])
+
+    def put_discs(self, spec: DomainSpec) -> None:
+        self.discs.pop(spec.uuid, None)
+        if spec.virtual_hardware.drives:
+            self.discs[spec.uuid] = without_empty_end([disc.name if disc else "" for disc in spec.discs])
 
     def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:
         self.data_files.setdefault(uuid, {}).update({disk.name: disk for disk in disks if disk.name != ROOT})
@@ -122,6 +130,7 @@ def write_state(path: Path, state: SimulatedState) -> None:
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
     content["rescues"] = sorted(state.rescues & with_process)
+    content["discs"] = {uuid: names for uuid, names in state.discs.items() if uuid in state.domains}
     temporary = Path(f"{path}.next")
     temporary.write_bytes(json.dumps(content, default=asdict).encode())
     temporary.replace(path)
@@ -140,6 +149,7 @@ def read_state(path: Path) -> SimulatedState:
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
                 state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
                 state.rescues.update(content.get("rescues", ()))
+                state.discs.update(content.get("discs", {}))
                 for uuid, files in dict(content.get("data_files", {})).items():
                     state.write_files(uuid, disks_from_json(files))
                 return state

@@ -224,7 +224,8 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
-        waits_behind=_WORK_ON_A_GUEST.difference(DISK_KINDS),  # its reservation would freeze the charge
+        # Its reservation would freeze the charge. A disc can give the guest drives, which the destination must know.
+        waits_behind=_WORK_ON_A_GUEST - {*DISK_KINDS, OperationKind.CHANGE_DISC},
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
     OperationKind.EVACUATE: Kind(
@@ -353,6 +354,20 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         undo=undo.nothing,
         waits_behind=_POWER,
         instead_of_retry="the worker asks for another removal by itself, within ten minutes",
+    ),
+    OperationKind.CHANGE_DISC: Kind(
+        module="changes.change_disc",
+        is_action=True,
+        accepts=Accepts(
+            verb="change a disc",
+            states=POWERED,
+            refused_by=frozenset({*_NOT_MANAGED, Obstacle.RESCUE}),
+            feature=Feature.DRIVES,
+        ),
+        cancel=Cancel.ANY_TIME,
+        undo=undo.change_disc,
+        waits_behind=_WORK_ON_A_GUEST - {OperationKind.MIGRATE},  # the destination may know no drives
+        instead_of_retry="the drive may have changed since; insert or eject the disc again instead",
     ),
     OperationKind.CLEAN: Kind(
         module="deletion.clean",

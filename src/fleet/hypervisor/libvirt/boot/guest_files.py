@@ -41,7 +41,10 @@ def write_guest_files(
     image: CachedFiles,
     progress: Progress = no_progress,
 ) -> GuestFiles:
-    """`volumes` are the guest's, by pool. What an earlier attempt has written stays."""
+    """`volumes` are the guest's, by pool. What an earlier attempt has written stays.
+
+    The seed's file marks a folder as a guest's home (`GuestHome.is_bare`). So a guest that gets no seed has it too.
+    """
     disks = write_disks(volumes, spec, image, progress)
     with file_errors(f"the disks of {spec.name} cannot be written"):
         home.create(_seed_of(spec))

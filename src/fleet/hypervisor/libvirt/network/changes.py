@@ -36,6 +36,7 @@ from fleet.model.driver_errors import file_errors, refused
 from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
 from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, interfaces_of
 from fleet.model.network import NodeNetwork
+from fleet.model.virtual_hardware import VirtualHardware
 from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger
 
@@ -114,6 +115,8 @@ class NetworkChanges:
         self, domain: Any, record: DomainRecord, interfaces: Sequence[Interface], own: Mapping[str, str]
     ) -> bool:
         """A seed that is not fleet's must not keep its guest from starting. Each start looks at it again."""
+        if not VirtualHardware.of(record.request).seed:
+            return True
         uuid = domain.UUIDString()
         old = self._read_seed(domain)
         if old is None:

@@ -12,8 +12,8 @@ from fleet.model.data_disks import DATA_DISKS_MAX
 _PCIE_MACHINES: Final = ("q35", "pc-q35", "virt")
 # The channel stands for its controller, which libvirt adds.
 _ON_PORTS: Final = (
-    *("interface", "channel", "disk", "hostdev", "memballoon", "rng", "panic[@model='pvpanic']"),
-    *("video/model[@type='virtio']", "controller[@model='qemu-xhci']"),
+    *("interface", "channel", "disk[@device='disk']", "hostdev", "memballoon", "rng", "panic[@model='pvpanic']"),
+    *("video/model[@type='virtio']", "controller[@model='qemu-xhci']", "controller[@model='virtio-scsi']"),
 )
 
 

@@ -46,6 +46,16 @@ def disk_element(disk: DefinedDisk) -> ET.Element:
     return element
 
 
+def seed_element(seed: Path) -> ET.Element:
+    """No CD-ROM: Debian's cloud kernel has no driver for its controller."""
+    element = ET.Element("disk", type="file", device="disk")
+    add(element, "driver", name="qemu", type="raw")
+    add(element, "source", file=str(seed))
+    add(element, "target", dev=SEED_TARGET, bus="virtio")
+    add(element, "readonly")
+    return element
+
+
 def set_volume(element: ET.Element, volume: Volume) -> None:
     """Point a disk's element at this volume. Its target and address stay."""
     remove(element, "source", "backingStore")

@@ -16,12 +16,12 @@ from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.device_ports import ports_in
 from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
-    SEED_TARGET,
     DefinedDisk,
     disk_element,
     disks_in,
     list_disks,
     listed_disks,
+    seed_element,
 )
 from fleet.hypervisor.libvirt.xml.display import add_display
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
@@ -39,6 +39,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
+from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.interfaces import Interface
@@ -66,6 +67,7 @@ class GuestFiles:
     kernel: Path | None = None  # None: boot from the disk
     initrd: Path | None = None
     uefi: UefiFiles | None = None  # None: BIOS
+    discs: Discs = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +146,7 @@ def domain_xml(
         add(devices, "panic", model=host.panic_model)
     _add_devices(devices, spec, files, networks)
     add_display(devices, host)
+    put_virtual_hardware(domain, spec.virtual_hardware, files.discs, host)
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
     put_address_bits(domain, host)
     put_limits(domain)
@@ -200,12 +203,8 @@ def can_unplug_vcpus(domain: ET.Element) -> bool:
 
 def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, networks: Sequence[NodeNetwork]) -> None:
     devices.extend(disk_element(disk) for disk in files.disks)
-    # No CD-ROM: Debian's cloud kernel has no driver for its controller.
-    disk = add(devices, "disk", type="file", device="disk")
-    add(disk, "driver", name="qemu", type="raw")
-    add(disk, "source", file=str(files.seed))
-    add(disk, "target", dev=SEED_TARGET, bus="virtio")
-    add(disk, "readonly")
+    if spec.virtual_hardware.seed:
+        devices.append(seed_element(files.seed))
     interfaces = spec.interfaces or [Interface(mac=mac) for mac in macs_of(spec)]
     put_interfaces(devices, interfaces, networks, seed_version(spec))
     serial = add(devices, "serial", type="pty")

@@ -4,7 +4,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, set_volume
+from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, seed_element, set_volume
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, add_boot, rescue_metadata
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.model.disks import ROOT
@@ -16,13 +16,17 @@ RESCUE_TARGET: Final = DATA_TARGETS[-1]  # the own disks keep their targets
 
 
 def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, rescue: Rescue) -> str:
-    """Return a definition without the guest's own disks. The volume gets the root disk's address and limits."""
+    """Return a definition without the guest's disks and drives. The volume gets the root disk's address and limits."""
     domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
     metadata_of(domain).update(rescue_metadata(rescue))
     disk = element_of(domain, ROOT)
     seed = domain.find(f"devices/disk/target[@dev='{SEED_TARGET}']/..")
-    if disk is None or seed is None:
-        raise refused("the guest's definition lacks its root disk or its seed")
+    if disk is None:
+        raise refused("the guest's definition lacks its root disk")
+    new_ports = 1  # for the own root disk
+    if seed is None:
+        seed = seed_element(files.seed)
+        new_ports += 1
     set_volume(disk, volume)
     find_or_add(disk, "target").set("dev", RESCUE_TARGET)
     remove(seed, "source")
@@ -31,7 +35,8 @@ def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, r
     [devices] = domain.findall("devices")
     devices.extend([disk, seed])
     if devices.find("controller[@model='pcie-root']") is not None:
-        add(devices, "controller", type="pci", model="pcie-root-port")  # for the own root disk
+        for _ in range(new_ports):
+            add(devices, "controller", type="pci", model="pcie-root-port")
 
     [system] = domain.findall("os")
     system.attrib.pop("firmware", None)

@@ -79,6 +79,7 @@ def _problem_of(holding: Holding, offered: Sequence[Supply]) -> str | None:
     OperationKind.RESIZE,
     OperationKind.MIGRATE,
     OperationKind.RESCUE,
+    OperationKind.CHANGE_DISC,
     *DISK_KINDS,
 )
 def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float) -> Equipment | None:

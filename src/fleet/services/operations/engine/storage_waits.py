@@ -11,7 +11,7 @@
 | fork                | ends; the charge stays until a clean-up has run      | the stop fails: there is no guest yet |
 | create              | ends before it needs the storage                     | likewise                              |
 | evacuate, revive    | ends before it needs the storage                     | its instance takes no stop            |
-| of a data disk      | ends in its `begin`                                  | the stop's request cancels it         |
+| of a disk or a disc | ends in its `begin`                                  | the stop's request cancels it         |
 | move of a disk      | its worker undoes it, or leaves a leftover           | the stop's request cancels it         |
 | rescue, end_rescue  | ends; another `end_rescue` removes the disk          | the stop's request cancels it         |
 | migrate             | its source aborts it without the storage             | likewise; after the copy it settles   |

@@ -115,6 +115,10 @@ def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None
     return Plan() if operation.kind is OperationKind.REMOVE_DISK else disk_as_before(db, instance, operation)
 
 
+def change_disc(db: Database, operation: OperationView, why: str) -> Plan | None:
+    return None if operation.step == CHANGING_STEP else Plan()
+
+
 def move_disk(db: Database, operation: OperationView, why: str) -> Plan | None:
     instance = instances.get(db, operation.instance_uuid)
     if instance is None or instance.disk_move is None or operation.is_disk_recovery:

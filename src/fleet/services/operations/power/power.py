@@ -35,7 +35,7 @@ from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.operations.acceptance import read_situation, require_accepted
-from fleet.services.operations.boot import boot_settings, second_copies, stale_target
+from fleet.services.operations.boot import boot_settings, disc_boot, second_copies, stale_target
 from fleet.services.operations.boot.hardware import Equipment, equipment_of
 from fleet.services.operations.boot.stale_target import Redefinition
 from fleet.services.operations.engine import stalls
@@ -74,10 +74,13 @@ def change_power(
     *,
     force: bool = False,
     shutdown_seconds: int | None = None,
+    from_disc: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
     """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
-    accepted = queue_power_change(ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, by=by)
+    accepted = queue_power_change(
+        ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, from_disc=from_disc, by=by
+    )
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
         if accepted.operation_id is None:
@@ -106,6 +109,7 @@ def queue_power_change(
     *,
     force: bool = False,
     shutdown_seconds: int | None = None,
+    from_disc: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
     """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest.
@@ -122,6 +126,8 @@ def queue_power_change(
         assert instance.node_id is not None
         if is_hard_reboot:
             require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
+        if from_disc:
+            disc_boot.require_possible(situation)
         last = situation.last_power_change(kind)
         replaced = _replaced_stop(queue, last, shutdown_seconds) if kind is OperationKind.STOP else []
         if not replaced and _is_redundant(kind, situation):
@@ -132,6 +138,7 @@ def queue_power_change(
         timeout_seconds = shutdown_seconds or instance.shutdown_seconds
         if is_graceful and timeout_seconds != SHUTDOWN_SECONDS_DEFAULT:
             require_feature(ctx.database, instance.node, Feature.SHUTDOWN_TIMEOUT)
+        params = PowerParams(shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc)
         operation = NewOperation(
             uuid=ctx.new_uuid(),
             kind=kind,
@@ -140,7 +147,7 @@ def queue_power_change(
             node_id=instance.node_id,
             step=FORCED if force else "",
             known=[earlier.uuid for earlier in queue],
-            params=PowerParams(shutdown_seconds=timeout_seconds).stored() if is_graceful else None,
+            params=params.stored() or None,
             deadline_seconds=HARD_REBOOT_DEADLINE_SECONDS if is_hard_reboot else None,
         )
         event = Event(
@@ -199,7 +206,8 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
 
     A forced stop and a hard reboot also end a snapshot, whose copy can take hours. They ask a change of a data disk
-    to give up, because it may be waiting for the guest, a fork or a storage. Any stop cancels a booting rescue.
+    or a disc to give up, because it may be waiting for the guest, a fork, a download or a storage. Any stop cancels a
+    booting rescue.
     """
     if not force:
         why = f"a {kind} was asked for"
@@ -211,7 +219,7 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     for earlier in queue:
         if earlier.kind is OperationKind.SNAPSHOT:
             changes.append(Ending(earlier.uuid, why, overtakes=True, optional=True))
-        if earlier.kind in {*DISK_KINDS, OperationKind.RESCUE, OperationKind.END_RESCUE}:
+        if earlier.kind in {*DISK_KINDS, OperationKind.RESCUE, OperationKind.END_RESCUE, OperationKind.CHANGE_DISC}:
             changes.append(CancelRequest(earlier.uuid))
         stops = earlier.kind is OperationKind.STOP
         if earlier.kind not in RESULTS or (stops and earlier.forced) or earlier.discards_memory:
@@ -290,6 +298,8 @@ def _hold_back(operation: HeldOperation, instance: InstanceView, *, may_boot: bo
         return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     if may_boot and instance.is_in_rescue:  # the stop before it has failed, or was cancelled
         return operation.end(OperationState.CANCELLED, "its instance is still in a rescue; stop it first")
+    if problem := disc_boot.late_problem(leased, instance):
+        return operation.end(OperationState.FAILED, problem)
     if leased.kind is OperationKind.STOP:  # not `may_boot`: a guest that a restored ledger shows as paused may be off
         return None
     objection = second_copies.objection_to_boot(operation.db, instance)

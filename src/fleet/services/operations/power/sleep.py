@@ -84,7 +84,7 @@ def failed(operation: HeldOperation, error: Text) -> WorkResult:
     return operation.end(state, why)
 
 
-@operation_call("sleep.restored", *RESULTS, *DISK_KINDS, OperationKind.MIGRATE)
+@operation_call("sleep.restored", *RESULTS, *DISK_KINDS, OperationKind.MIGRATE, OperationKind.CHANGE_DISC)
 def restored(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     """Queue the operation again, which then finds a running instance."""
     operation.require_charge()

@@ -1,0 +1,37 @@
+"""Inserting or ejecting a disc on its guest's node. `services/operations/changes/change_disc.py` has the steps."""
+
+from fleet.agent import discs, sleep, update
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import DomainSpec
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.operation import WorkResult
+from fleet.model.operation_params import DiscParams
+from fleet.services.operations.changes import change_disc
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    job = attempt.begin(change_disc.begin)
+    if isinstance(job, WorkResult):
+        return job
+    if job.sleeping:  # its saved memory knows the old disc
+        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(change_disc.failed, why))
+    result = _change(attempt, job.spec, DiscParams.of(attempt.leased.params).drive)
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
+    return result
+
+
+def _change(attempt: OperationAttempt, spec: DomainSpec, drive: int) -> WorkResult:
+    try:
+        discs.fetch(attempt, spec.disc_in(drive))
+        ended = attempt.call(change_disc.changing, attempt.lease_seconds)
+        if ended is not None:
+            return ended
+        attempt.fault("worker_before_hypervisor_change_disc")
+        attempt.renew_lease()
+        has_drives = attempt.driver.change_disc(spec, drive)
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry:
+            return attempt.retry(error.detail)
+        return attempt.call(change_disc.failed, error.detail)
+    attempt.fault("worker_after_hypervisor_change_disc")
+    return attempt.settle(change_disc.done, needs_restart=not has_drives)

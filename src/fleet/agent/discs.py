@@ -1,0 +1,74 @@
+"""Fetching a guest's discs into its node's image cache.
+
+| a disc that cannot be had                                    | consequence                                  |
+|--------------------------------------------------------------|----------------------------------------------|
+| for a create, an insert, a boot from it, or a live migration | the operation fails, and nothing changes     |
+| for any other boot, a wake-up, or a move of a stopped guest  | the ledger ejects it, and an event says so   |
+"""
+
+from typing import Final
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import DomainSpec
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.image import Image
+from fleet.services.operations.boot import missing_discs
+
+PATIENCE_SECONDS: Final = 120.0  # for all discs of a guest that can boot without them
+
+
+def fetch(attempt: OperationAttempt, *discs: Image | None) -> None:
+    """The operation has no slot while it waits."""
+
+    def cancelled() -> bool:
+        attempt.worker.free_slot()  # a driver asks only while it waits
+        return attempt.cancelled()
+
+    for disc in filter(None, discs):
+        attempt.driver.fetch_image(disc, attempt.progress, cancelled)
+        attempt.take_slot()
+
+
+def fetch_for_running_guest(attempt: OperationAttempt, spec: DomainSpec) -> None:
+    """The guest may be reading its disc, so only its owner takes that away."""
+    for drive, disc in enumerate(spec.discs, start=1):
+        try:
+            fetch(attempt, disc)
+        except HypervisorError as error:
+            if error.fault is Fault.CANCELLED:
+                raise
+            remedy = f"or move the guest without it, after `fleet instance cdrom eject {spec.uuid} --drive {drive}`"
+            raise HypervisorError(
+                error.fault, f"{error.detail}; {remedy}", transient=error.transient, by_request=error.by_request
+            ) from error
+
+
+def fetch_or_eject(attempt: OperationAttempt, spec: DomainSpec) -> DomainSpec:
+    """Return `spec` with the discs that the node has."""
+    deadline = attempt.worker.monotonic() + PATIENCE_SECONDS
+    has_waited = False
+
+    def gives_up() -> bool:
+        nonlocal has_waited
+        has_waited = True
+        attempt.worker.free_slot()
+        return attempt.worker.monotonic() >= deadline or attempt.cancelled()
+
+    for drive, disc in enumerate(spec.discs, start=1):
+        if disc is None:
+            continue
+        try:
+            with file_errors("the image cache cannot be used"):
+                attempt.driver.fetch_image(disc, attempt.progress, gives_up)
+        except HypervisorError as error:
+            problem = error.detail
+            if error.fault is Fault.CANCELLED:
+                if attempt.is_interrupted():
+                    raise
+                problem = f"its download did not end within {PATIENCE_SECONDS:g} s"
+            attempt.call(missing_discs.eject, drive, disc.id, problem)
+            spec = spec.with_disc(drive, None)
+    if has_waited:
+        attempt.take_slot()
+        attempt.renew_lease()
+    return spec

@@ -1,0 +1,43 @@
+"""When a start may boot from the first drive. `hypervisor/libvirt/boot/from_disc.py` says how it applies only once."""
+
+from fleet.ledger.records import images
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.errors import Conflict
+from fleet.model.features import Feature
+from fleet.model.image import ImageFormat
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import LeasedOperation
+from fleet.model.operation_params import DiscParams, PowerParams
+from fleet.services.base.features import require_feature
+from fleet.services.operations.obstacles import Situation
+
+
+def require_possible(situation: Situation) -> None:
+    """The operations in the queue count as done."""
+    instance = situation.instance
+    last = situation.last_power_change(OperationKind.START)
+    is_repeat = last is not None and last.kind is OperationKind.START and PowerParams.of(last.params).from_disc
+    if not is_repeat and not situation.ends_stopped(OperationKind.START):
+        remedy = f"`fleet instance stop {situation.full_name} --wait`"
+        raise Conflict(f"only a stopped instance can boot from its disc: {remedy}", state=str(instance.shown_state))
+    image = images.by_id(situation.db, instance.image_id) if instance.image_id else None
+    if image is not None and image.format is ImageFormat.KERNEL:
+        raise Conflict(f"the instance boots the kernel of image {image.name} directly, so it cannot boot from a disc")
+    has_disc = any(instance.cdroms[:1])
+    for earlier in situation.queue:
+        if earlier.kind is OperationKind.CHANGE_DISC and DiscParams.of(earlier.params).drive == 1:
+            has_disc = DiscParams.of(earlier.params).image_id is not None
+    if not has_disc:
+        raise Conflict(f"the instance has no disc in drive 1: `fleet instance cdrom insert {situation.full_name} ISO`")
+    require_feature(situation.db, instance.node, Feature.DRIVES)
+
+
+def late_problem(leased: LeasedOperation, instance: InstanceView) -> str | None:
+    """The stop or the insert before such a start may have failed. A later attempt may find the work of the first."""
+    if not PowerParams.of(leased.params).from_disc:
+        return None
+    if not any(instance.cdroms[:1]):
+        return "its instance has no disc in drive 1"
+    if instance.sleeping or (leased.attempts == 1 and not instance.is_off):
+        return f"its instance is {instance.shown_state}; only a stopped one can boot from its disc"
+    return None

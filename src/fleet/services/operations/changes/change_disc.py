@@ -1,0 +1,197 @@
+"""Inserting or ejecting a disc: the request, and the reports of the node.
+
+| step            | what happens                                                   | after a cancel         |
+|-----------------|----------------------------------------------------------------|------------------------|
+| request         | the new ISO can no longer be removed                           | nothing has changed    |
+| on the node     | a sleeping guest wakes; the ISO is downloaded                  | the drive is unchanged |
+| `disc.changing` |                                                                | it goes on             |
+| on the node     | the drive of the running guest, and the stored definition      | it goes on             |
+| `disc.done`     | the ledger has the new disc, and drives; the old ISO is free   |                        |
+
+- The worker dies: the next attempt repeats the node's steps.
+- It fails, or a fence ends it: the ledger keeps the old disc, and each boot gives the guest the discs of the ledger.
+- A forced stop or a hard reboot acts as a cancel.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from fleet.hypervisor.contract import DomainSpec
+from fleet.ledger.plan import Plan
+from fleet.ledger.records import discs, images, operations
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import NewOperation
+from fleet.model.errors import Conflict, OperationLeaseLost
+from fleet.model.image import Image
+from fleet.model.lifecycle import POWERED, OperationKind, OperationState
+from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.model.operation_params import DiscParams
+from fleet.model.virtual_hardware import with_disc
+from fleet.services.base.context import Context
+from fleet.services.images import discs as disc_images
+from fleet.services.operations.acceptance import read_situation, require_accepted
+from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.disks.data_disks import interruption_of
+from fleet.services.operations.engine import disk_waits
+from fleet.services.operations.engine.definition import definition_of
+from fleet.services.operations.engine.held_operation import (
+    BEING_DELETED,
+    GONE,
+    HeldOperation,
+    LeaseSeconds,
+    Text,
+    end_as_read,
+    operation_call,
+)
+from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, AcceptedRequest, submit
+from fleet.services.operations.obstacles import Situation, When
+
+KIND: Final = OperationKind.CHANGE_DISC
+NO_DRIVES: Final = "the guest has no drives yet; it gets them, with this disc, at its next start or reboot"
+
+
+# The request
+
+
+def change_disc(
+    ctx: Context, uuid: str, namespace: str | None, drive: int, image_name: str | None, *, by: str = ""
+) -> AcceptedRequest:
+    """Without an image, eject. The disc that a drive has already is inserted again: the guest may have ejected it."""
+    for _ in range(TRIES_MAX):
+        situation = read_situation(ctx.database, uuid, namespace)
+        instance = situation.instance
+        require_accepted(KIND, situation, When.SOON)
+        image = None if image_name is None else disc_images.find(ctx.database, image_name, "image")
+        params = DiscParams(drive=drive, image_id=image.id if image else None)
+        settled = _settled(situation, params)
+        if settled is not None:
+            return settled
+        require_accepted(KIND, situation)
+        assert instance.node_id is not None
+        operation = NewOperation(
+            uuid=ctx.new_uuid(),
+            kind=KIND,
+            instance_uuid=uuid,
+            namespace=instance.namespace,
+            node_id=instance.node_id,
+            known=[earlier.uuid for earlier in situation.queue],
+            params=params.stored(),
+        )
+        payload = {"operation": operation.uuid, "drive": drive, "image": image_name}
+        plan = Plan(
+            changes=(InstanceChange(uuid=uuid, states={instance.state}, on_node=instance.node_id),),
+            operation=operation,
+            events=(Event("instance", uuid, "disc change requested", payload, by=by),),
+        )
+        if image is not None:
+            hold = discs.Hold(instance_uuid=uuid, drive=drive, image_id=image.id, operation_uuid=operation.uuid)
+            plan = replace(plan, discs=(hold,))
+        if submit(ctx, plan, "api_after_disc_commit_before_wake"):
+            must_wait = image is not None and not instance.is_off and not instance.virtual_hardware.drives
+            return AcceptedRequest(uuid, instance.shown_state, operation.uuid, (NO_DRIVES,) if must_wait else ())
+    raise Conflict(CONTENDED)
+
+
+def _settled(situation: Situation, wanted: DiscParams) -> AcceptedRequest | None:
+    """Return the answer to a request that needs no new operation."""
+    instance = situation.instance
+    changes = [earlier for earlier in situation.queue if earlier.kind is KIND]
+    of_drive = [earlier for earlier in changes if DiscParams.of(earlier.params).drive == wanted.drive]
+    if of_drive:
+        last = of_drive[-1]
+        is_same = DiscParams.of(last.params) == wanted and last.cancel_requested_at is None
+        return AcceptedRequest(instance.uuid, instance.shown_state, last.uuid) if is_same else None
+    # A running guest may have a disc that the ledger lacks, after an insert that ended without a report.
+    is_empty = with_disc(instance.cdroms, wanted.drive, "") == list(instance.cdroms)
+    has_no_disc = is_empty and (instance.is_off or instance.sleeping or not instance.virtual_hardware.drives)
+    if wanted.image_id is None and has_no_disc:
+        return AcceptedRequest(instance.uuid, instance.shown_state, None)
+    return None
+
+
+# The reports of the node
+
+
+@dataclass(frozen=True, slots=True)
+class DiscJob:
+    spec: DomainSpec  # as it is afterwards
+    sleeping: bool
+    equipment: Equipment | None  # of a sleeping guest
+
+
+@operation_call("disc.begin", KIND)
+def begin(operation: HeldOperation) -> DiscJob | WorkResult:
+    is_blocked = operation.is_blocked()
+    instance = operation.instance()  # read second, to see the result of an operation that has just ended
+    if instance is None or instance.state in GONE:
+        return operation.end(OperationState.CANCELLED, BEING_DELETED)
+    ending = _obstacle(operation, instance)
+    if ending is not None:
+        return operation.end(*ending)
+    if is_blocked:
+        return operation.wait_while(operation.is_blocked)
+    request = instance.request.copy()
+    request["virtual_hardware"] = {**request.get("virtual_hardware", {}), "drives": True}
+    with_drives = replace(instance, request=request, image_id=None)
+    spec = definition_of(operation, with_drives, user_data="", ssh_keys=()).require()
+    return DiscJob(
+        spec=spec.with_disc(DiscParams.of(operation.leased.params).drive, _new_disc(operation)),
+        sleeping=instance.sleeping,
+        equipment=equipment_of(operation, instance) if instance.sleeping else None,
+    )
+
+
+def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption | None:
+    leased = operation.leased
+    # A storage can stay offline for days, and a forced stop must not wait behind that.
+    may_end = leased.step != CHANGING_STEP or bool(disk_waits.current_wait(operation))
+    if may_end and (interruption := interruption_of(operation)):
+        return interruption
+    if leased.attempts > leased.attempts_max:
+        return Interruption(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
+    if instance.state not in POWERED or instance.node_id != leased.node_id:
+        return Interruption(OperationState.FAILED, "its instance no longer has a guest on this node")
+    return None
+
+
+def _new_disc(operation: HeldOperation) -> Image | None:
+    image_id = DiscParams.of(operation.leased.params).image_id
+    return None if image_id is None else images.by_id(operation.db, image_id)
+
+
+@operation_call("disc.changing", KIND)
+def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | None:
+    """Record that the drive may change from now on. None: the worker goes ahead."""
+    operation.require_charge()
+    if operation.leased.step != CHANGING_STEP and (interruption := interruption_of(operation)):
+        return operation.end(*interruption)
+    if not operations.heartbeat(operation.db, operation.leased, seconds, step=CHANGING_STEP):
+        raise OperationLeaseLost
+    return None
+
+
+@operation_call("disc.done", KIND)
+def done(operation: HeldOperation, *, needs_restart: bool = False) -> WorkResult:
+    drive = DiscParams.of(operation.leased.params).drive
+    disc = _new_disc(operation)
+    loaded = discs.Loaded(instance_uuid=operation.instance_uuid, drive=drive, image_id=disc.id if disc else None)
+    if disc is None:
+        event = operation.event("disc ejected", drive=drive)
+    elif needs_restart:
+        event = operation.event("disc inserted for the next start", drive=drive, image=disc.name)
+    else:
+        event = operation.event("disc inserted", drive=drive, image=disc.name)
+
+    def settle(instance: InstanceView) -> WorkResult:
+        cdroms = with_disc(instance.cdroms, drive, disc.name if disc else "")
+        change = InstanceChange(uuid=instance.uuid, revision=instance.revision, cdroms=cdroms)
+        plan = Plan(changes=(change,), discs=(loaded,), events=(event,))
+        return operation.settle(plan, step=NEXT_START if needs_restart and disc else "")
+
+    return end_as_read(operation, settle)
+
+
+@operation_call("disc.failed", KIND)
+def failed(operation: HeldOperation, error: Text) -> WorkResult:
+    return operation.end(*(interruption_of(operation) or Interruption(OperationState.FAILED, error)))

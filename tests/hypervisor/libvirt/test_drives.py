@@ -1,0 +1,325 @@
+"""Drives and discs on real QEMU. The results come from the guest's serial port, and from QEMU's monitor."""
+
+import json
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.boot import from_disc
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.model.disks import ROOT, Disk
+from fleet.model.domain import DomainState
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.image import ImageFormat
+from fleet.model.progress import never, no_progress
+from fleet.model.sizes import Size
+from tests.hypervisor import libvirt_rig
+from tests.hypervisor.host_pair import SECONDS_MAX, Node
+from tests.hypervisor.libvirt_driver import open_driver, put_firmware, put_tiny, remove_domains
+from tests.hypervisor.single_guest import EMPTY, UUID
+from tests.hypervisor.snapshot_files import take_snapshot
+from tests.provision import MEMTEST_DISC, required
+from tests.servers import wait_until
+from tests.support.guests.discs import LOCK_TRAY, OPEN_TRAY, boot_disc, boot_disk, put_image
+
+pytestmark = pytest.mark.system
+
+FOR_INSTALLER = {"drives": True, "tablet": True, "seed": False}
+CTRL_ALT_DEL = [29, 56, 111]
+
+hosts = libvirt_rig.hosts
+
+
+@pytest.fixture
+def nodes(hosts, tmp_path):
+    folders = [tmp_path / host.state.name for host in hosts]
+    for folder in folders:
+        folder.mkdir()
+    yield [
+        Node(host, open_driver(host.uri, folder, migration_uri=host.uri), folder)
+        for host, folder in zip(hosts, folders, strict=True)
+    ]
+    for host in hosts:
+        remove_domains(import_libvirt()[0].open(host.uri))
+
+
+@pytest.fixture
+def node(nodes):
+    return nodes[0]
+
+
+def disc(nodes, text, command=b""):
+    return put_image(text, boot_disc(text, command), *(node.folder for node in nodes))
+
+
+def blank(*discs, **hardware):
+    return replace(EMPTY, memory_mb=32, discs=discs, request={"virtual_hardware": FOR_INSTALLER | hardware})
+
+
+def installed(nodes, *discs, **hardware):
+    system = put_image("system", boot_disk("disk"), *(node.folder for node in nodes), kind=ImageFormat.RAW)
+    return replace(blank(*discs, **hardware), boot=system)
+
+
+def domain_of(node):
+    return import_libvirt()[0].open(node.host.uri).lookupByUUIDString(UUID)
+
+
+def ask_qemu(node, command):
+    answer = import_libvirt()[1].qemuMonitorCommand(domain_of(node), json.dumps({"execute": command}), 0)
+    return json.loads(answer)["return"]
+
+
+def drives(node):
+    return [block for block in ask_qemu(node, "query-block") if block["removable"]]
+
+
+def inserted(node):
+    return [Path(drive["inserted"]["file"]) if "inserted" in drive else None for drive in drives(node)]
+
+
+def has_tablet(node):
+    return any(mouse["absolute"] and "Tablet" in mouse["name"] for mouse in ask_qemu(node, "query-mice"))
+
+
+def file_of(node, image):
+    return node.driver.images.disk_path(image)
+
+
+def await_boots(node, *expected):
+    def boots():
+        return re.findall(r"\[(\w+)\]", node.driver.console(UUID, 0, 100_000).content.decode(errors="replace"))
+
+    wait_until(lambda: len(boots()) >= len(expected), seconds=SECONDS_MAX, what=f"the boots {expected}")
+    assert boots() == list(expected)
+
+
+def reboot_from_inside(node):
+    domain_of(node).sendKey(import_libvirt()[0].VIR_KEYCODE_SET_LINUX, 0, CTRL_ALT_DEL, len(CTRL_ALT_DEL))
+
+
+def migrate(source, destination, spec, **options):
+    destination.driver.receive(spec)
+    source.driver.migrate(MigrationSpec(UUID, destination.endpoint, **options))
+    source.driver.delete(UUID)
+
+
+def test_blank_disk_falls_through_to_the_first_drive(nodes, node):
+    first = disc(nodes, "first")
+    second = disc(nodes, "second")
+
+    node.driver.create(blank(first, second))
+
+    await_boots(node, "first")
+    assert inserted(node) == [file_of(node, first), file_of(node, second)]
+    assert has_tablet(node)
+    assert len(ask_qemu(node, "query-block")) == 3  # no seed
+    assert node.driver.user_data(UUID) is None
+
+
+def test_drives_count_as_no_disks(nodes, node):
+    spec = replace(blank(disc(nodes, "first")), data_disks=(Disk("data", 1),))
+    node.driver.create(spec)
+
+    node.driver.write_record(UUID, replace(spec.record, request={**spec.request, "disk_iops": 50}))
+    assert node.driver.add_disk(UUID, Disk("more", 1))
+    node.driver.resize(UUID, Size(1, 32, 2))
+
+    assert node.driver.disk_sizes() == {UUID: {ROOT: 2, "data": 1, "more": 1}}
+    [counted] = node.driver.counters()[UUID].read_bytes
+    assert ".iso" not in counted
+    assert drives(node)[0]["inserted"]["iops"] == 0
+
+
+def test_uefi_boots_from_the_disc(nodes, node, host_packages):
+    put_firmware(host_packages, node.folder)
+    memtest = put_image("memtest", Path(required(MEMTEST_DISC).path).read_bytes(), node.folder)
+
+    node.driver.create(replace(blank(memtest, firmware="uefi"), memory_mb=128))
+
+    def has_started():
+        return re.search(rb"starting Boot\w+ .UEFI QEMU DVD-ROM", node.driver.console(UUID, 0, 100_000).content)
+
+    wait_until(has_started, seconds=SECONDS_MAX, what="the firmware's start of the disc")
+
+
+def test_boot_from_the_disc_applies_once_also_after_a_migration(nodes):
+    a, b = nodes
+    spec = installed(nodes, disc(nodes, "installer"))
+    a.driver.create(spec)
+    await_boots(a, "disk")
+
+    a.driver.stop(UUID, force=True)
+    a.driver.start_from_disc(UUID)
+    await_boots(a, "disk", "installer")
+    a.driver.start_from_disc(UUID)  # a repeated attempt
+    reboot_from_inside(a)
+    await_boots(a, "disk", "installer", "disk")
+
+    a.driver.stop(UUID, force=True)
+    a.driver.start_from_disc(UUID)
+    await_boots(a, "disk", "installer", "disk", "installer")
+    migrate(a, b, spec)
+    reboot_from_inside(b)
+    await_boots(b, "disk")
+
+
+def test_boot_from_the_disc_goes_on_after_a_killed_worker(nodes, node):
+    node.driver.create(replace(installed(nodes, disc(nodes, "installer")), starts=False))
+    domain_of(node).createWithFlags(import_libvirt()[0].VIR_DOMAIN_START_PAUSED)
+    assert from_disc.is_unfinished(import_libvirt()[0], domain_of(node))
+
+    node.driver.start_from_disc(UUID)
+
+    await_boots(node, "installer")
+
+
+def test_eject_forces_a_locked_tray_and_a_migration_follows(nodes):
+    a, b = nodes
+    spec = blank(disc(nodes, "locking", LOCK_TRAY))
+    a.driver.create(spec)
+    await_boots(a, "locking")
+    assert drives(a)[0]["locked"]
+
+    spec = spec.with_disc(1, None)
+    assert a.driver.change_disc(spec, 1)
+    assert inserted(a) == [None, None]
+    migrate(a, b, spec)
+
+    assert inserted(b) == [None, None]
+    other = disc(nodes, "other")
+    assert b.driver.change_disc(spec.with_disc(1, other), 1)
+    reboot_from_inside(b)
+    await_boots(b, "other")
+
+
+def test_guest_that_ejects_its_disc_migrates_and_gets_it_again(nodes):
+    a, b = nodes
+    spec = blank(disc(nodes, "ejecting", OPEN_TRAY))
+    a.driver.create(spec)
+    await_boots(a, "ejecting")
+    wait_until(lambda: "tray='open'" in domain_of(a).XMLDesc(), seconds=SECONDS_MAX, what="libvirt to see the tray")
+
+    migrate(a, b, spec)
+    assert drives(b)[0]["tray_open"]
+    b.driver.change_disc(spec, 1)
+
+    assert not drives(b)[0]["tray_open"]
+    assert inserted(b) == [file_of(b, spec.discs[0]), None]
+
+
+@pytest.mark.parametrize("running", [True, False])
+def test_migration_uses_the_disc_of_the_destination(nodes, running):
+    a, b = nodes
+    second = disc(nodes, "second")
+    spec = replace(blank(None, second), starts=running)
+    a.driver.create(spec)
+    before = file_of(b, second).stat()
+
+    migrate(a, b, spec, running=running)
+
+    assert inserted(b) == [None, file_of(b, second)]
+    assert file_of(b, second).stat().st_mtime_ns == before.st_mtime_ns  # it was not among the copied disks
+    b.driver.stop(UUID, force=True)
+    b.driver.start(UUID)
+    assert inserted(b) == [None, file_of(b, second)]
+
+
+def test_cache_keeps_the_disc_of_a_running_sleeping_or_stopped_guest(nodes, node):
+    first = disc(nodes, "first")
+    spec = blank()
+    node.driver.create(spec)
+    node.driver.change_disc(spec.with_disc(1, first), 1)
+
+    assert node.driver.images.evict(min_age_seconds=0) == 0
+    node.driver.save(UUID, no_progress, never)
+    assert node.driver.images.evict(min_age_seconds=0) == 0
+    with pytest.raises(HypervisorError, match="asleep"):
+        node.driver.change_disc(spec, 1)
+    node.driver.start(UUID)
+    assert inserted(node) == [file_of(node, first), None]
+    node.driver.stop(UUID, force=True)
+    assert node.driver.images.evict(min_age_seconds=0) == 0
+
+    node.driver.change_disc(spec, 1)
+    node.driver.images.evict(min_age_seconds=0)
+    assert not file_of(node, first).exists()
+
+
+def test_missing_disc_fails_only_the_boot_from_it(nodes, node):
+    lost = disc(nodes, "lost")
+    node.driver.create(installed(nodes, lost))
+    await_boots(node, "disk")
+    node.driver.save(UUID, no_progress, never)
+    file_of(node, lost).unlink()
+
+    node.driver.start(UUID)
+    assert inserted(node) == [None, None]
+    node.driver.stop(UUID, force=True)
+    with pytest.raises(HypervisorError, match="no disc in drive 1"):
+        node.driver.start_from_disc(UUID)
+    assert node.states() == {UUID: DomainState.SHUT_OFF}
+    node.driver.start(UUID)
+
+    await_boots(node, "disk", "disk")
+
+
+def test_other_guest_gets_drives_and_tablet_at_its_next_start(nodes, node):
+    wanted = installed(nodes, disc(nodes, "tools"), seed=True)
+    plain = replace(wanted, request={}, discs=())
+    node.driver.create(plain)
+    assert node.driver.put_virtual_hardware(plain)
+
+    assert not node.driver.change_disc(wanted, 1)
+    assert not node.driver.put_virtual_hardware(wanted)
+    node.driver.save(UUID, no_progress, never)
+    node.driver.start(UUID)
+    assert (drives(node), has_tablet(node)) == ([], False)
+
+    node.driver.stop(UUID, force=True)
+    assert node.driver.put_virtual_hardware(wanted)
+    node.driver.start(UUID)
+    assert inserted(node) == [file_of(node, wanted.discs[0]), None]
+    assert node.driver.put_virtual_hardware(wanted)
+    wait_until(lambda: has_tablet(node), seconds=SECONDS_MAX, what="the tablet")
+
+    node.driver.stop(UUID, force=True)
+    assert node.driver.put_virtual_hardware(plain)
+    node.driver.start(UUID)
+    assert (drives(node), has_tablet(node)) == ([], False)
+
+
+@pytest.mark.usefixtures("qemu_img")
+def test_fork_snapshot_and_restore_keep_the_disc(nodes, node):
+    spec = installed(nodes, disc(nodes, "installer"))
+    node.driver.create(spec)
+    await_boots(node, "disk")
+    copy = replace(spec, uuid=UUID[:-1] + "2", name="copy")
+    node.driver.copy_disk(UUID, copy, no_progress, never)
+    node.driver.create(copy)
+    source = take_snapshot(node.driver, UUID)
+    node.driver.stop(UUID, force=True)
+
+    node.driver.install_disk(replace(spec, own_disk=True), source, no_progress, never, replaces=True)
+    node.driver.start_from_disc(UUID)
+    await_boots(node, "disk", "installer")
+    reboot_from_inside(node)
+
+    await_boots(node, "disk", "installer", "disk")
+    assert node.states() == {UUID: DomainState.RUNNING, copy.uuid: DomainState.RUNNING}
+
+
+def test_rescue_of_a_guest_without_a_seed(nodes, node, tiny_image):
+    spec = replace(blank(disc(nodes, "installer")), memory_mb=128, starts=False)
+    node.driver.create(spec)
+
+    node.driver.rescue(replace(spec, boot=put_tiny(tiny_image, node.folder), host_name="helper"), no_progress, never)
+
+    assert b"helper" in node.driver.console(UUID, 0, 100_000).content  # it has read its own seed
+    assert len(ask_qemu(node, "query-block")) == 3
+    node.driver.remove_rescue(UUID, spec.pool)
+    node.driver.start(UUID)
+    assert inserted(node) == [file_of(node, spec.discs[0]), None]
