@@ -26,11 +26,11 @@ from urllib.error import HTTPError, URLError
 from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX, holder_first, open_url
 from fleet.model.copy_deadline import CopyDeadline
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
-from fleet.model.image import Image, ImageFile, without_queries
+from fleet.model.image import Image, ImageFile, ImageFormat, without_queries
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.model.units import MIB
 from fleet.storage.files import rename_durably
-from fleet.storage.formats.image_file import BadImage, check_initrd, read_facts
+from fleet.storage.formats.image_file import BadImage, check_initrd, read_facts, read_iso_facts
 from fleet.storage.pool import UNUSED_IMAGE_SECONDS
 from fleet.time_limit import in_thread
 
@@ -185,6 +185,8 @@ class ImageCache:
                 name = f"image {image.name}"
                 if path.suffix == ".initrd":
                     check_initrd(target, name, file.size_bytes)
+                elif image.format is ImageFormat.ISO:  # a hybrid disc would pass for a raw disk
+                    read_iso_facts(target, name, file.size_bytes)
                 else:
                     facts = read_facts(target, name, file.size_bytes)
                     if facts.format is not image.format or facts.arch not in {"", image.arch}:

@@ -95,6 +95,16 @@ FEATURES: Final = (
         "take a snapshot and delete the instance; create it from the snapshot after the rollback",
     ),
     _Feature(
+        since="r0035",
+        name="stored changes of discs",  # an earlier release cannot list the operations of such an instance
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.kind = 'change_disc' ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy=PREPARE,
+        forget=Sql("DELETE FROM operations WHERE kind = 'change_disc' AND finished_at IS NOT NULL"),
+    ),
+    _Feature(
         since="r0034",
         name="a snapshot with an increment",
         users=Sql("""
