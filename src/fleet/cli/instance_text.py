@@ -8,6 +8,7 @@ from fleet.cli.data_disk_option import describe_disk
 from fleet.cli.event_text import describe_rule
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.hardware_text import describe_held
+from fleet.cli.login import Login, login_of, ways_to_screen
 from fleet.cli.network_option import describe_fixed, describe_interface
 from fleet.cli.output import warn
 from fleet.cli.resize_text import describe_pending
@@ -82,12 +83,14 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
     if instance.get("rescue") and not instance["rescue"]["is_over"]:
         stop = f"fleet instance stop {qualified(instance['namespace'], instance['name'])}"
         cli.output.text(f"\nIts own root disk is /dev/disk/by-id/virtio-root. End the rescue: {stop}")
+    login = login_of(instance)
+    if login is not Login.SSH:
+        is_real = instance.get("machine") or instance.get("origin") == "adopted"  # no simulated guest has a machine
+        if is_real:
+            _print_other_way_in(cli, instance, login, is_booting=is_booting)
+        return
     endpoint = endpoint_of(instance)
     if endpoint is None:
-        return
-    may_have_key = any(instance.get(name) for name in ("ssh_keys", "user_data_sha256", "snapshot", "rescue"))
-    if instance.get("image") and not may_have_key:
-        print_keyless_login(cli, instance, is_booting=is_booting)
         return
     port = f"-p {endpoint.forwarded_port} " if endpoint.forwarded_port else ""
     cli.output.text()
@@ -100,13 +103,20 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
     cli.output.text(f"Log in: ssh {port}root@{endpoint.address}")
 
 
-def print_keyless_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: bool) -> None:
-    """Only a real guest reports a machine type."""
-    if instance["state"] == "running" and instance.get("machine"):
+def _print_other_way_in(cli: CliContext, instance: Mapping[str, Any], login: Login, *, is_booting: bool) -> None:
+    if login is Login.KEYLESS:
         full_name = qualified(instance["namespace"], instance["name"])
         attach = f"fleet instance console {full_name} --attach"
         subject = "The guest is booting. It" if is_booting else "The guest"
         cli.output.text(f"\n{subject} was given no SSH key; its serial console: {attach}")
+    else:
+        print_screen(cli, instance, "fleet knows of no login to this guest.")
+
+
+def print_screen(cli: CliContext, instance: Mapping[str, Any], introduction: str) -> None:
+    cli.output.text(f"\n{introduction}")
+    for way in ways_to_screen(cli.url, instance):
+        cli.output.text(f"  {way}")
 
 
 def warn_if_moved_to_simulated(cli: CliContext, instance: Mapping[str, Any], first_node: str | None) -> None:

@@ -31,7 +31,8 @@ def db(served):
 @pytest.fixture
 def uuid(owner, node, db):
     """A running guest with an address, of a release without the panic device."""
-    made = owner.post("/instances", SMALL | {"name": "web", "placement": {"node": node}}).json()["uuid"]
+    request = SMALL | {"name": "web", "placement": {"node": node}, "user_data": "#cloud-config\n"}
+    made = owner.post("/instances", request).json()["uuid"]
     execute(db, "UPDATE instances SET state = 'running', guest = :facts WHERE uuid = :uuid", facts=FACTS, uuid=made)
     return made
 

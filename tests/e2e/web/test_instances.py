@@ -234,7 +234,7 @@ def test_page_begins_with_the_login_and_the_list_has_the_load(served, admin, pag
     page.visit("instances")
     page.sees("25 %")
     page.visit(f"instances/{uuid}")
-    page.sees("It was given no SSH key")
+    page.sees("fleet knows of no login")
     assert page.texts("main h2")[0] == "Console"
     assert page.run("$('[aria-label=Console]').getBoundingClientRect().top < innerHeight")
 
@@ -247,4 +247,7 @@ def test_page_begins_with_the_login_and_the_list_has_the_load(served, admin, pag
     assert login(**reported) == "ssh root@192.0.2.9"
     assert login(**reported, ports={"22": "[2001:db8::1]:40001"}) == "ssh -p 40001 root@2001:db8::1"
     assert login(**reported, interfaces=[{"addresses": ["192.0.2.50/24"]}]) == "ssh root@192.0.2.50"
+    assert login(**reported, ssh_keys=[], image="tiny").startswith("It was given no SSH key")
+    for unknown in ({"virtual_hardware": {"seed": False}}, {"origin": "adopted"}, {"ssh_keys": [], "snapshot": "s"}):
+        assert login(**reported, image="tiny", **unknown) == "fleet knows of no login. Use the screen."
     assert login(**reported, state="stopped") == "The guest is not running."

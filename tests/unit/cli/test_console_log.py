@@ -120,6 +120,7 @@ def test_wait_prints_login_hint_for_guest_with_key(
         "state": "running",
         "addresses": ["2001:db8::1%$(id)", "10.0.0.5"],
         "ports": ports,
+        "ssh_keys": ["key"] if login else [],
     }
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
@@ -145,6 +146,7 @@ def test_login_behind_nat_names_the_jump_host(
         "node": "n1",
         "state": "running",
         "addresses": [address],
+        "ssh_keys": ["key"],
     }
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: guest)

@@ -23,7 +23,7 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.guest_endpoint import endpoint_of
-from fleet.cli.instance_text import print_instance, print_keyless_login, print_login, warn_if_moved_to_simulated
+from fleet.cli.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
 from fleet.cli.network_option import merged
@@ -164,10 +164,11 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
     cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
     if pin and not cli.output.is_json:
         note(f"--node pins the instance to {pin}: a drain or a maintenance moves it only with --ignore-pins")
-    if body.get("ssh_keys") or body.get("user_data"):
+    if waiting.wait:
         print_login(cli, instance, is_booting=True)
-    elif body.get("image"):
-        print_keyless_login(cli, instance, is_booting=True)
+    elif body.get("cdroms") or (body.get("virtual_hardware") or {}).get("seed") is False:
+        names = {"name": body.get("name") or created["uuid"], "namespace": body.get("namespace") or cli.namespace}
+        print_screen(cli, created | names, "Once the guest runs, use its screen.")
 
 
 @app.command("list")

@@ -12,6 +12,7 @@ from typer import Argument, Option
 
 from fleet.cli import completion
 from fleet.cli.guest_endpoint import GuestEndpoint, endpoint_of
+from fleet.cli.login import Login, login_of, ways_to_screen
 from fleet.cli.names import instance_path
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note
@@ -57,10 +58,13 @@ def ssh(
     """Log in to a guest with your ssh, by default as root. The exit status is that of ssh."""
     user, _, reference = instance.rpartition("@")
     found = cli.api.get(instance_path(cli, reference))
-    endpoint = _running_endpoint(found)
+    endpoint = _running_endpoint(cli, found)
     advice = state_advice(found)
     if advice:
         note(advice)
+    if login_of(found) is Login.UNKNOWN and not (user or command or only_print):
+        screen = f"fleet instance screen {qualified(found['namespace'], found['name'])}"
+        note(f"fleet knows of no login to this guest, and tries root; name another with USER@, or use `{screen}`")
     is_only_on_node = endpoint.is_behind_nat or is_loopback(endpoint.address)
     is_cluster_here = is_loopback(urlsplit(cli.url.partition(",")[0]).hostname or "")
     if is_only_on_node and not (options.via or is_cluster_here):
@@ -87,7 +91,7 @@ def _host_key_alias(instance: Mapping[str, Any]) -> str:
     return str(rescue["operation_id"] if rescue and not rescue["is_over"] else instance["uuid"])
 
 
-def _running_endpoint(instance: Mapping[str, Any]) -> GuestEndpoint:
+def _running_endpoint(cli: CliContext, instance: Mapping[str, Any]) -> GuestEndpoint:
     full_name = qualified(instance["namespace"], instance["name"])
     if instance["state"] != InstanceState.RUNNING:
         advice = state_advice(instance)
@@ -101,6 +105,8 @@ def _running_endpoint(instance: Mapping[str, Any]) -> GuestEndpoint:
             "It may still be booting. On a bridge without a range, only its guest agent reports an address.",
             f"Its serial console: fleet instance console {full_name} --attach",
         ]
+        if login_of(instance) is Login.UNKNOWN:
+            hints = ["fleet knows of no login to this guest.", *ways_to_screen(cli.url, instance)]
         problem = {"code": "conflict", "detail": f"no address of instance {full_name} is known"}
         raise CliRefusal(problem, hints=["It is external, so fleet sees no guest."] if instance["external"] else hints)
     return endpoint

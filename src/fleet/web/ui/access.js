@@ -15,9 +15,15 @@ function addressLines(instance) {
   return soft(instance.state === "running" ? "The guest has reported none." : "None.");
 }
 
-/** A disk that fleet has not made from an image may hold keys of its own. */
-const mayHaveKey = ({ ssh_keys: keys, user_data_sha256: userData, snapshot, rescue, origin }) =>
-  keys.length > 0 || userData || snapshot || rescue || origin !== "created";
+/** Returns why fleet offers no SSH login, or null. `cli/login.py` has the same rules. */
+function withoutLogin(instance) {
+  const unknown = "fleet knows of no login. Use the screen.";
+  if (instance.rescue && !instance.rescue.is_over) return null;
+  if (instance.origin === "adopted" || instance.virtual_hardware?.seed === false) return unknown;
+  if (instance.ssh_keys.length > 0 || instance.user_data_sha256) return null;
+  const isFresh = instance.origin === "created" && instance.image && !instance.snapshot;
+  return isFresh ? "It was given no SSH key. Use the screen or the console." : unknown;
+}
 
 function reachNote({ address, port }) {
   if (port) return (address.startsWith("127.") || address === "::1") && "This works only on its node.";
@@ -26,7 +32,8 @@ function reachNote({ address, port }) {
 
 function loginLines(instance) {
   if (instance.state !== "running") return soft("The guest is not running.");
-  if (!mayHaveKey(instance)) return soft("It was given no SSH key. Use the console.");
+  const reason = withoutLogin(instance);
+  if (reason) return soft(reason);
   const endpoint = sshEndpoint(instance);
   if (!endpoint) return soft("SSH needs an address. Use the console.");
   const port = endpoint.port ? `-p ${endpoint.port} ` : "";

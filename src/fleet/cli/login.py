@@ -1,0 +1,37 @@
+"""What fleet knows about the way into a guest. `web/ui/access.js` has the same rules."""
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Any
+
+from fleet.names import qualified
+
+
+class Login(Enum):
+    SSH = auto()  # fleet gave it a key or user data, or runs its rescue system
+    KEYLESS = auto()  # fleet made it from an image, and gave it neither
+    UNKNOWN = auto()  # its disk may have any accounts, or none
+
+
+def login_of(instance: Mapping[str, Any]) -> Login:
+    rescue = instance.get("rescue")
+    if rescue and not rescue["is_over"]:
+        return Login.SSH
+    origin = instance.get("origin", "created")
+    has_seed = instance.get("virtual_hardware", {}).get("seed", True)  # compat(0.4.0): its API lacks the field
+    if origin == "adopted" or not has_seed:
+        return Login.UNKNOWN
+    if instance.get("ssh_keys") or instance.get("user_data_sha256"):
+        return Login.SSH
+    is_fresh = origin == "created" and instance.get("image") and not instance.get("snapshot")
+    return Login.KEYLESS if is_fresh else Login.UNKNOWN
+
+
+def ways_to_screen(api_urls: str, instance: Mapping[str, Any]) -> list[str]:
+    full_name = qualified(instance["namespace"], instance["name"])
+    url = api_urls.partition(",")[0].rstrip("/")
+    return [
+        f"Its screen in the browser: {url}/#/instances/{instance['uuid']}",
+        f"For a VNC viewer: fleet instance screen {full_name}",
+        f"As a picture: fleet instance screenshot {full_name} screen.png",
+    ]
