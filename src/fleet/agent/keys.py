@@ -1,11 +1,15 @@
 """The node's side of typed keys. `services/operations/node/keys.py` has the protocol."""
 
 import threading
+from concurrent.futures import wait
+from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import Keyboard
 from fleet.model.driver_errors import HypervisorError
+from fleet.model.keyboard import KeyPress
 from fleet.queue.console import HEARTBEAT_SECONDS, ConsoleChannel, Ending
+from fleet.time_limit import in_thread
 
 NO_ANSWER: Final = "the node's libvirt does not answer"
 
@@ -22,12 +26,19 @@ class Typist:
             if frame is None or not frame.payload:
                 continue
             try:
-                self._keyboard.press(tuple(frame.payload), self._interval_ms)
+                self._press(tuple(frame.payload), channel)
             except HypervisorError as error:
                 # The text of a connection error has libvirt's address, which is not for tenants.
                 channel.send((NO_ANSWER if error.transient else error.detail).encode())
                 return Ending.PORT_CLOSED
             channel.acknowledge(len(frame.payload))
+
+    def _press(self, keys: KeyPress, channel: ConsoleChannel) -> None:
+        """A starved guest can take longer for a press than the API waits for a heartbeat."""
+        press = in_thread("key-press", partial(self._keyboard.press, keys, self._interval_ms))
+        while wait([press], HEARTBEAT_SECONDS).not_done:
+            channel.send()
+        press.result()
 
     def close(self) -> None:
         """Each press has released its keys."""

@@ -21,9 +21,9 @@ from fleet.model.display import NoScreen
 from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.keyboard import KeyPress
 
-CALL_SECONDS: Final = 3.0
+OPEN_SECONDS: Final = 4.0
 HOLD_MS: Final = 10  # QEMU waits this long after each key has gone down or up
-PAUSE_SECONDS_MAX: Final = 3.0
+PAUSE_SECONDS_MAX: Final = 10.0
 
 
 def open_keyboard(link: LibvirtConnection, uuid: str) -> Keyboard | NoScreen:
@@ -31,7 +31,7 @@ def open_keyboard(link: LibvirtConnection, uuid: str) -> Keyboard | NoScreen:
         domain = _listening_domain(link, connection, uuid)
         return domain.ID(), domain.XMLDesc(0)
 
-    run, xml = link.call(inspect, CALL_SECONDS, lane=Lane.GUEST, uuid=uuid)
+    run, xml = link.call(inspect, OPEN_SECONDS, lane=Lane.GUEST, uuid=uuid)
     live = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     if not has_display(live):
         return NoScreen.NO_DISPLAY
@@ -45,7 +45,7 @@ class _LibvirtKeyboard(Keyboard):
         self._link = link
         self._uuid = uuid
         self._run = run  # the domain's id, which changes with each start
-        self._waits_ns = self._read_waits()
+        self._waits_ns: dict[str, int] = {}  # at the end of the last pause
 
     def press(self, keys: KeyPress, interval_ms: int) -> None:
         def send(connection: Any) -> None:
@@ -54,13 +54,13 @@ class _LibvirtKeyboard(Keyboard):
                 raise refused("the guest has been started anew")
             domain.sendKey(self._link.libvirt.VIR_KEYCODE_SET_LINUX, HOLD_MS, list(keys), len(keys), 0)
 
-        self._link.call(send, CALL_SECONDS, lane=Lane.GUEST, uuid=self._uuid)
+        self._link.call(send, lane=Lane.GUEST, uuid=self._uuid)
         self._pause(max(interval_ms, 2 * HOLD_MS * len(keys)) / 1000)
 
     def _pause(self, seconds: float) -> None:
         """Wait until each vCPU was free to run for half that time."""
         began = time.monotonic()
-        before = self._waits_ns
+        before = self._waits_ns or self._read_waits()
         while time.monotonic() - began < PAUSE_SECONDS_MAX:
             time.sleep(seconds)
             slept_seconds = time.monotonic() - began
@@ -80,7 +80,7 @@ class _LibvirtKeyboard(Keyboard):
             return {name: value for _, stats in found for name, value in stats.items() if name.endswith(".delay")}
 
         with suppress(HypervisorError):  # the key may have switched the guest off
-            return self._link.call(read, CALL_SECONDS, lane=Lane.GUEST, uuid=self._uuid)
+            return self._link.call(read, lane=Lane.GUEST, uuid=self._uuid)
         return {}
 
 
