@@ -19,6 +19,7 @@ from fleet.hypervisor.images.cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.image_files import CLUSTER, bzimage, digest, qcow2, raw, serving
 from tests.support.api.served import As, Fleet, Names, Served, assert_problem
+from tests.support.storage.iso_files import iso
 
 
 @pytest.fixture
@@ -314,3 +315,32 @@ def test_default_disk_is_that_of_image(admin: As, node: As, fleet: Fleet, new_na
     assert [admin.get(f"/instances/{one['uuid']}").json()["disk_gb"] for one in (created, typed)] == [2, 2]
     for answer in (created, admin.post("/placements/explain", body).json()):
         assert any("cloud-init ignores" in warning for warning in answer["warnings"])
+
+
+def test_iso_from_a_file_or_a_url_makes_a_guest_with_a_blank_disk(
+    fleet: Fleet, served: Served, new_name: Names, tmp_path: Path
+) -> None:
+    installer, tools, box, host = (new_name(word) for word in ("installer", "tools", "box", "host"))
+    served.node(host)
+    (tmp_path / "download").write_bytes(iso(uefi=b"BOOTX64 EFI"))
+    (tmp_path / "box.yaml").write_text(f"cdroms: [{tools}]\nvirtual_hardware: {{tablet: false, firmware: bios}}\n")
+    added = fleet("--json", "image", "add", installer, "download").json
+    assert (added["format"], added["arch"], added["firmware"]) == ("iso", "amd64", "uefi")
+    data = iso(udf=True)
+    with serving({"tools": data, "cut": data[:-2048]}) as web:
+        assert "cut is truncated" in fleet("image", "add", tools, f"{web.url}/cut").err
+        assert "not boot from it" in fleet("image", "add", tools, f"{web.url}/tools", "--arch", "amd64").err
+    create = ("instance", "create", box, "--node", host)
+    assert "missing: --disk" in fleet(*create, "--cdrom", installer).err
+    assert "is an ISO, not a disk" in fleet(*create, "--image", installer).err
+    options = ("--file", "box.yaml", "--cdrom", installer, "--cdrom", tools, "--disk", "2G", "--firmware", "uefi")
+    assert fleet(*create, *options, "--dry-run", "--exit-code").code == 0
+
+    assert fleet(*create, *options).code == 0
+
+    shown = fleet("--json", "instance", "show", box).json
+    assert (shown["image"], shown["cdroms"]) == ("", [installer, tools])
+    assert shown["virtual_hardware"] == {"firmware": "uefi", "seed": False, "tablet": False, "drives": True}
+    assert fleet("--json", "instance", "update", box, "--tablet").json["changed"] == ["virtual_hardware.tablet"]
+    assert "is in a drive of" in fleet("image", "remove", tools).err
+    assert fleet("node", "cordon", host).code == 0

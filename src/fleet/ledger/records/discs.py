@@ -26,8 +26,9 @@ _IS_OPEN = """EXISTS (SELECT 1 FROM operations o
 IN_USE: Final = f"""instance_discs JOIN instances i ON i.uuid = instance_discs.instance_uuid
     AND i.state <> 'deleted' AND (instance_discs.operation_uuid = '' OR {_IS_OPEN})"""
 USERS = Sql(f"""
-    SELECT DISTINCT i.namespace, i.name, i.uuid FROM {IN_USE}
-    WHERE instance_discs.image_id = :image_id ORDER BY i.namespace, i.name LIMIT {USERS_SHOWN_MAX}
+    SELECT i.namespace, i.name, i.uuid, MIN(instance_discs.drive) AS drive FROM {IN_USE}
+    WHERE instance_discs.image_id = :image_id GROUP BY i.namespace, i.name, i.uuid
+    ORDER BY i.namespace, i.name LIMIT {USERS_SHOWN_MAX}
 """)
 HOLD = Sql("""
     INSERT INTO instance_discs (instance_uuid, drive, operation_uuid, image_id)
@@ -80,6 +81,7 @@ class User:
     namespace: str
     name: str
     uuid: str
+    drive: int
 
 
 def change(batch: Batch, wanted: DiscChange) -> int | None:

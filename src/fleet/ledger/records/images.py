@@ -175,7 +175,7 @@ def _require_ejected(conn: Connection, image: Image) -> None:
     if len(users) == discs.USERS_SHOWN_MAX:
         names += " and perhaps more"
     problem = f"the ISO {image.name} is in a drive of {names}"
-    remedy = f"eject it first, as with `fleet instance cdrom eject {users[0].uuid}`"
+    remedy = f"eject it first, as with `fleet instance cdrom eject {users[0].uuid} --drive {users[0].drive}`"
     raise Conflict(f"{problem}; {remedy}", state="in_use")
 
 

@@ -1,0 +1,173 @@
+"""A create with a disc: what follows from it, where it is placed, and what is refused."""
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.records import images, instances
+from fleet.model.errors import Conflict, InvalidRequest, NoSuch
+from fleet.model.features import Feature
+from fleet.model.image import Firmware, ImageFormat
+from fleet.model.instance_group import GroupRequest
+from fleet.model.request import InstanceRequest
+from fleet.model.update import InstanceUpdate
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation.create import Created
+from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.creation.create_group import create_group
+from fleet.services.operations.creation.wait_queue import WaitQueue
+from tests.support.ledger.fleet_setup import NAMESPACE, rows
+from tests.support.ledger.network_setup import host, offer, stored
+from tests.support.services.placement_setup import context, create, created, node, overtaken, redirected, refused
+from tests.support.storage.iso_files import add_iso
+
+BOX = {"cdroms": ["installer"], "disk_gb": 20}
+SMALL = {"cpus": 1, "memory_mb": 64}
+INSTALLER = {"firmware": "bios", "seed": False, "tablet": True, "drives": True}
+
+
+@pytest.fixture
+def ctx(db):
+    ctx = context(db, scheduler_target_load="0")
+    host(ctx, "a", "lan")
+    add_iso(db)
+    add_iso(db, "modern", firmware=Firmware.UEFI, min_disk_gb=8)
+    add_iso(db, "arm", arch="arm64")
+    add_iso(db, "debian", format=ImageFormat.QCOW2, min_disk_gb=2)
+    return ctx
+
+
+def without(feature):
+    return tuple(set(Feature) - {feature})
+
+
+def test_what_a_request_leaves_out_follows_from_what_it_boots(ctx):
+    for body, hardware, cdroms in (
+        (BOX, INSTALLER, ["installer"]),
+        (BOX | {"cdroms": ["modern", ""]}, INSTALLER | {"firmware": "uefi"}, ["modern"]),
+        (BOX | {"cdroms": [""]}, {"seed": False, "tablet": True, "drives": True}, None),
+        (
+            BOX | {"virtual_hardware": {"firmware": "uefi", "seed": True, "tablet": False}},
+            {"firmware": "uefi", "drives": True},
+            ["installer"],
+        ),
+        ({"image": "debian", "cdroms": ["", "arm"]}, {"drives": True}, ["", "arm"]),
+        ({"image": "debian", "virtual_hardware": {"firmware": "uefi"}}, {"firmware": "uefi"}, None),
+        ({"image": "debian", "virtual_hardware": {"firmware": "bios", "seed": True}}, None, None),
+    ):
+        made = created(ctx, body)
+
+        request = stored(ctx, made).request
+        assert (request.get("virtual_hardware"), request.get("cdroms"), made.warnings) == (hardware, cdroms, ())
+        assert [disc.name if disc else "" for disc in images.in_drives(ctx.database, made.uuid)] == (cdroms or [])
+
+
+def test_invalid_request_names_its_field_and_changes_nothing(ctx):
+    for body, problem in (
+        ({"image": "installer"}, "image: installer is an ISO, not a disk"),
+        (BOX | {"cdroms": ["debian"]}, r"cdroms\[0\]: debian is a disk image"),
+        (BOX | {"cdroms": ["", "instaler"]}, r"cdroms\[1\]: there is no ISO.*did you mean"),
+        ({"cdroms": ["installer"]}, "disk_gb: is required"),
+        ({"cdroms": ["modern"], "disk_gb": 7}, "disk_gb: must be at least 8"),
+        (BOX | {"user_data": "#cloud-config\n"}, "user_data: cannot reach"),
+        (BOX | {"arch": "arm64"}, "arch: the ISO installer is for amd64"),
+        (BOX | {"cdroms": ["arm"], "virtual_hardware": {"firmware": "bios"}}, "arm64 has no BIOS"),
+        (BOX | {"virtual_hardware": {"drives": False}}, "drives: must be true"),
+    ):
+        with pytest.raises(InvalidRequest, match=problem):
+            create(ctx, body)
+
+    assert rows(ctx.database, "SELECT uuid FROM instances") == []
+
+
+def test_node_needs_the_feature_the_firmware_the_architecture_and_room(ctx):
+    add_iso(ctx.database, "huge", size_bytes=2**60)
+    assert "sufficient_free_disk" in refused(create(ctx, BOX, cdroms=["installer", "huge"])).counts
+    assert "arch" in refused(create(ctx, BOX, cdroms=["arm"])).counts
+
+    offer(ctx, "a", "lan", features=without(Feature.UEFI))
+    assert "features" in refused(create(ctx, BOX, cdroms=["modern"])).counts
+    created(ctx, BOX)
+
+    offer(ctx, "a", "lan", features=without(Feature.DRIVES))
+    assert "features" in refused(create(ctx, BOX)).counts
+    assert "features" in refused(create(ctx, image="debian", virtual_hardware={"tablet": True})).counts
+
+
+def test_redirected_create_keeps_its_needs(ctx):
+    made = created(ctx, BOX)
+    host(ctx, "old", "lan", features=without(Feature.DRIVES))
+    host(ctx, "new", "lan")
+
+    assert redirected(ctx.database, ctx, made) == "new"
+
+
+def test_batch_and_group_hold_the_disc_for_each_instance(ctx):
+    bodies = (BOX, BOX | {"cdroms": ["modern"]}, {"image": "debian"}, {"image": "installer"})
+    creates = [WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | body), None) for body in bodies]
+
+    *made, alone = create_batch(ctx, creates)
+    create_group(ctx, NAMESPACE, GroupRequest.model_validate({"instance": SMALL | BOX, "count": 2}))
+
+    assert [type(one) for one in made] == [Created] * 3
+    assert stored(ctx, made[0]).request["virtual_hardware"] == INSTALLER
+    with pytest.raises(InvalidRequest, match="is an ISO"):
+        alone()
+    assert len(rows(ctx.database, "SELECT 1 FROM instance_discs")) == 4
+
+
+def test_waiting_create_holds_its_disc(ctx, monkeypatch):
+    monkeypatch.setattr("fleet.services.operations.creation.wait_queue.SLICE_SECONDS", 600)
+    node(ctx.database, ctx, "full", {"rack": "1"}, max_instances=1)
+    in_rack = {"placement": {"labels": {"rack": "1"}}}
+    created(ctx, in_rack)
+    made = created(ctx, BOX | in_rack, wait_for_capacity_seconds=600)
+    assert made.state == "pending"
+    with pytest.raises(Conflict):
+        images.remove(ctx.database, "installer")
+
+    node(ctx.database, ctx, "b", {"rack": "1"})
+    ctx.views.refresh()
+    WaitQueue(ctx).advance()
+
+    assert (stored(ctx, made).node, stored(ctx, made).cdroms) == ("b", ["installer"])
+
+
+def test_removal_during_the_placement_wins(ctx):
+    with pytest.raises(NoSuch, match="image"):
+        create(overtaken(ctx, lambda: images.remove(ctx.database, "installer")), BOX)
+
+    assert rows(ctx.database, "SELECT uuid FROM instances") == rows(ctx.database, "SELECT 1 FROM charges") == []
+
+
+def update(ctx, made, **hardware):
+    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+
+
+def test_tablet_prevents_a_rollback_until_it_is_taken_away(ctx):
+    made = created(ctx, image="debian")
+
+    def blocking():
+        return [found.uuid for found in blockers(ctx.database, "r0034") if found.uuid]
+
+    updated = update(ctx, made, tablet=True)
+    assert (updated.changed, blocking()) == (["virtual_hardware.tablet"], [made.uuid])
+    assert "next stopped and started" in updated.warnings[0]
+    assert update(ctx, made, drives=True).instance.request["virtual_hardware"] == {"tablet": True, "drives": True}
+
+    offer(ctx, "a", "lan", features=without(Feature.DRIVES))
+    update(ctx, made, tablet=False, drives=False)
+    assert blocking() == []
+    with pytest.raises(Conflict):
+        update(ctx, made, tablet=True)
+
+
+def test_drives_stay_with_a_disc_or_a_blank_disk(ctx):
+    blank = created(ctx, BOX, cdroms=[""])
+    with pytest.raises(InvalidRequest, match="without an image keeps its drives"):
+        update(ctx, blank, drives=False)
+    with pytest.raises(InvalidRequest, match="eject its discs first"):
+        update(ctx, created(ctx, image="debian", cdroms=["installer"]), drives=False)
+
+    update(ctx, blank, tablet=False)
+
+    assert instances.get(ctx.database, blank.uuid).request["virtual_hardware"] == {"seed": False, "drives": True}
