@@ -519,15 +519,6 @@ def image_needs(image: Image | None, *, has_network_root: bool = False) -> Image
     return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=size_mb, firmware=image.firmware)
 
 
-def with_discs(needs: ImageNeeds | None, discs: Sequence[Image | None]) -> ImageNeeds | None:
-    """A create fails unless its node has room for the discs too."""
-    size_bytes = sum(disc.file.size_bytes for disc in discs if disc is not None)
-    if not size_bytes:
-        return needs
-    needs = needs or ImageNeeds()
-    return needs.model_copy(update={"size_mb": needs.size_mb + math.ceil(size_bytes / 2**20)})
-
-
 def with_default_disk(request: InstanceRequest, image: Image | None) -> InstanceRequest:
     """Give a new request that names no disk the smallest one that holds its image."""
     if image is not None and not request.external and "disk_gb" not in request.model_fields_set:
@@ -654,6 +645,15 @@ class PlacementRequest(InstanceRequest):
     @property
     def needed_arch(self) -> str:
         return self.arch or (arch_within(self.image) if self.image_needs is None else self.image_needs.arch)
+
+    def with_discs(self, discs: Sequence[Image | None]) -> "PlacementRequest":
+        """A create fails unless its node has room for the discs too."""
+        size_bytes = sum(disc.file.size_bytes for disc in discs if disc is not None)
+        if not size_bytes or (self.image and self.image_needs is None):  # the image must still count as unregistered
+            return self
+        needs = self.image_needs or ImageNeeds()
+        needs = needs.model_copy(update={"size_mb": needs.size_mb + math.ceil(size_bytes / 2**20)})
+        return self.model_copy(update={"image_needs": needs})
 
     @pydantic.field_validator("custom_resources")
     @classmethod

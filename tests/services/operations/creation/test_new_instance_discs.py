@@ -16,7 +16,7 @@ from fleet.services.operations.creation.create_batch import WaitingCreate, creat
 from fleet.services.operations.creation.create_group import create_group
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from tests.support.ledger.fleet_setup import NAMESPACE, rows
-from tests.support.ledger.network_setup import host, offer, stored
+from tests.support.ledger.network_setup import offer, stored
 from tests.support.services.placement_setup import context, create, created, node, overtaken, redirected, refused
 from tests.support.storage.iso_files import add_iso
 
@@ -25,10 +25,15 @@ SMALL = {"cpus": 1, "memory_mb": 64}
 INSTALLER = {"firmware": "bios", "seed": False, "tablet": True, "drives": True}
 
 
+def host(ctx, name, **abilities):
+    node(ctx.database, ctx, name, blobs_share_instances_disk=True)
+    offer(ctx, name, "lan", **abilities)
+
+
 @pytest.fixture
 def ctx(db):
     ctx = context(db, scheduler_target_load="0")
-    host(ctx, "a", "lan")
+    host(ctx, "a")
     add_iso(db)
     add_iso(db, "modern", firmware=Firmware.UEFI, min_disk_gb=8)
     add_iso(db, "arm", arch="arm64")
@@ -80,7 +85,7 @@ def test_invalid_request_names_its_field_and_changes_nothing(ctx):
 
 
 def test_node_needs_the_feature_the_firmware_the_architecture_and_room(ctx):
-    add_iso(ctx.database, "huge", size_bytes=2**60)
+    add_iso(ctx.database, "huge", size_bytes=2**55)
     assert "sufficient_free_disk" in refused(create(ctx, BOX, cdroms=["installer", "huge"])).counts
     assert "arch" in refused(create(ctx, BOX, cdroms=["arm"])).counts
 
@@ -95,8 +100,8 @@ def test_node_needs_the_feature_the_firmware_the_architecture_and_room(ctx):
 
 def test_redirected_create_keeps_its_needs(ctx):
     made = created(ctx, BOX)
-    host(ctx, "old", "lan", features=without(Feature.DRIVES))
-    host(ctx, "new", "lan")
+    host(ctx, "old", features=without(Feature.DRIVES))
+    host(ctx, "new")
 
     assert redirected(ctx.database, ctx, made) == "new"
 

@@ -23,7 +23,7 @@ from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.request import InstanceRequest, PlacementRequest, with_discs
+from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
@@ -247,10 +247,8 @@ def redirect(
         events = placed_event.of(uuid, to, charge.size, placement_attempts=attempts, **why, operation=leased.uuid)
         return Plan(charge=charge, guards=to.guards, changes=changes, decision=to.decision, events=events)
 
-    request = PlacementRequest.model_validate(body)
-    needs = with_discs(request.image_needs, images.in_drives(ctx.database, instance.uuid))
     applicant = Applicant(
-        request=request.model_copy(update={"image_needs": needs}),
+        request=PlacementRequest.model_validate(body).with_discs(images.in_drives(ctx.database, instance.uuid)),
         instance_uuid=instance.uuid,
         decision_id=ctx.new_uuid(),
         excluded=decisions.placed_on(ctx.database, instance.uuid) | {leased.node_id},

@@ -30,7 +30,6 @@ from fleet.model.request import (
     PlacementRequest,
     image_needs,
     with_default_disk,
-    with_discs,
     with_pools,
     with_restart,
 )
@@ -238,10 +237,8 @@ def placement_request(
     **further: Any,
 ) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
-    needs = image_needs(image)
-    if image is not None or not request.image:  # an image without needs counts as not registered
-        needs = with_discs(needs, in_drives)
-    return PlacementRequest.of(request, namespace, image_needs=needs, **NOT_FOR_PLACEMENT, **further)
+    placement = PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
+    return placement.with_discs(in_drives) if in_drives else placement
 
 
 def preview_request(ctx: Context, namespace: str, request: InstanceRequest, image: Image | None) -> PlacementRequest:
