@@ -1,5 +1,6 @@
 """The files of the web console, and the permissions by which it hides actions. All its data comes through the API."""
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -10,7 +11,7 @@ from pydantic import Field
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from fleet.api import xterm
+from fleet.api import novnc, xterm
 from fleet.api.dependencies import CallerDep, refuses_tenants
 from fleet.api.read_only import access_to, reads_only
 from fleet.api.routing import make_router
@@ -31,12 +32,20 @@ HEADERS: Final = {
     "Cache-Control": "no-cache",
 }
 TERMINAL_PAGE: Final = "/terminal/"
-TERMINAL_HEADERS: Final = HEADERS | {
-    # xterm.js needs inline styles, and it parses what a guest prints. The sandbox gives it an origin of its own, so it
-    # cannot read the token, and it may open no connection.
-    "Content-Security-Policy": "sandbox allow-scripts; default-src 'none'; script-src 'self'; "
-    "style-src 'self' 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
+SCREEN_PAGE: Final = "/screen/"
+# xterm.js and noVNC need inline styles, and they parse what a guest sends. The sandbox gives each an origin of its own,
+# so it cannot read the token, and it may open no connection.
+FRAME_POLICY: Final = (
+    "sandbox allow-scripts; default-src 'none'; script-src 'self'; "
+    "style-src 'self' 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'"
+)
+FRAME_HEADERS: Final = {
+    TERMINAL_PAGE: HEADERS | {"Content-Security-Policy": FRAME_POLICY},
+    # noVNC turns cursors and JPEG rectangles into data URLs.
+    SCREEN_PAGE: HEADERS | {"Content-Security-Policy": f"{FRAME_POLICY}; img-src data:"},
 }
+# A frame with an origin of its own can load a module only with CORS.
+SCREEN_FILE_HEADERS: Final = HEADERS | {"Access-Control-Allow-Origin": "*"}
 
 
 class PermissionsAnswer(ResponseModel):
@@ -88,12 +97,30 @@ async def _xterm_file(request: Request) -> Response:
     return Response(files.script if suffix == ".js" else files.style, 200, HEADERS, MEDIA_TYPES[suffix])
 
 
+async def _read_novnc(request: Request) -> Mapping[str, bytes]:
+    return await run_sync(novnc.read, request.app.state.context.settings.novnc_path)
+
+
+async def _screen_status(request: Request) -> Response:
+    return JSONResponse({"installed": bool(await _read_novnc(request))}, headers=HEADERS)
+
+
+async def _novnc_module(request: Request) -> Response:
+    modules = await _read_novnc(request)
+    module = modules.get(request.path_params["name"])
+    if module is None:
+        raise NoSuch("file")
+    return Response(module, 200, SCREEN_FILE_HEADERS, MEDIA_TYPES[".js"])
+
+
+router.routes.append(Route(f"{SCREEN_PAGE}status", _screen_status))
+router.routes.append(Route(f"{SCREEN_PAGE}novnc/{{name:path}}", _novnc_module))
 router.routes.append(Route(f"{TERMINAL_PAGE}status", _terminal_status))
 router.routes.append(Route(f"{TERMINAL_PAGE}xterm.js", _xterm_file))
 router.routes.append(Route(f"{TERMINAL_PAGE}xterm.css", _xterm_file))
 for _file in sorted(ROOT.rglob("*")):
     if _file.suffix in MEDIA_TYPES:
         _path = f"/{_file.relative_to(ROOT)}".removesuffix("index.html")
-        _headers = TERMINAL_HEADERS if _path == TERMINAL_PAGE else HEADERS
+        _headers = FRAME_HEADERS.get(_path, SCREEN_FILE_HEADERS if _path.startswith(SCREEN_PAGE) else HEADERS)
         _response = Response(_file.read_bytes(), 200, _headers, MEDIA_TYPES[_file.suffix])
         router.routes.append(Route(_path, _response, methods=["GET"]))

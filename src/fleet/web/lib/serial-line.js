@@ -1,17 +1,12 @@
-// The WebSocket to a guest's serial port. It paces the input, and connects again after a migration or a restart.
+// The line to a guest's serial port. It paces the input, and decodes the output.
 
-import { refusal, session } from "./api.js";
+import { GuestSocket } from "./guest-socket.js";
 
 const MESSAGE_BYTES = 1024;
 // More would only wait in buffers, with the answers to pings and the closing behind it.
 const UNWRITTEN_BYTES_MAX = 2048;
 const QUEUED_BYTES_MAX = 1024 ** 2;
-const RETRY_MS = 1000;
 const WAIT_MS_MAX = 120_000;
-const STABLE_MS = 5000; // A shorter connection does not renew the time to wait.
-// The close codes after which a new connection may work. Never 4001: two windows would take the console in turns.
-const TRANSIENT_CLOSINGS = [1000, 1001, 1006, 1012, 4004, 4005, 4006, 4007];
-const STATES_BEFORE_RUNNING = ["creating", "stopped", "sleeping"];
 const CTRL_C = 3;
 const PASTE_END = "\x1b[201~";
 
@@ -20,22 +15,31 @@ const PASTE_END = "\x1b[201~";
  * have changed, and `ended(reason)` unless `close` ended it.
  */
 export class SerialLine {
-  isOpen = false;
-  obstacle = ""; // why it waits for a connection
-  #uuid;
   #listener;
-  #socket = null;
-  #retry = null;
-  #waitsUntil = performance.now() + WAIT_MS_MAX;
-  #openedAt = null;
+  #socket;
+  #decoder = null; // A character can span two messages.
   #queue = new Uint8Array();
   #sentBytes = 0;
   #writtenBytes = 0;
 
   constructor(uuid, listener) {
-    this.#uuid = uuid;
     this.#listener = listener;
-    this.#connect();
+    this.#socket = new GuestSocket(`/instances/${uuid}/console`, WAIT_MS_MAX, {
+      opened: () => this.#begin(),
+      bytes: (bytes) => listener.output(this.#decoder.decode(bytes, { stream: true })),
+      notified: (message) => this.#take(message),
+      lost: () => this.#dropPaste(),
+      changed: listener.changed,
+      ended: listener.ended,
+    });
+  }
+
+  get isOpen() {
+    return this.#socket.isOpen;
+  }
+
+  get obstacle() {
+    return this.#socket.obstacle;
   }
 
   get queuedBytes() {
@@ -58,10 +62,6 @@ export class SerialLine {
   }
 
   close() {
-    clearTimeout(this.#retry);
-    this.isOpen = false;
-    this.#socket.onmessage = null;
-    this.#socket.onclose = null;
     this.#socket.close();
   }
 
@@ -81,31 +81,14 @@ export class SerialLine {
     this.#listener.changed();
   }
 
-  #connect() {
-    const { token } = session;
-    const url = `${location.origin.replace("http", "ws")}/instances/${this.#uuid}/console`;
-    const decoder = new TextDecoder(); // A character can span two messages.
-    let problem = null;
+  #begin() {
+    this.#decoder = new TextDecoder();
     this.#sentBytes = 0;
     this.#writtenBytes = 0;
-    this.#socket = new WebSocket(url, ["fleet.console", `fleet.token.${token}`]);
-    this.#socket.binaryType = "arraybuffer";
-    this.#socket.onmessage = ({ data }) => {
-      if (data instanceof ArrayBuffer) return this.#listener.output(decoder.decode(data, { stream: true }));
-      const message = JSON.parse(data);
-      if (message.type === "refused") problem = message.problem;
-      else this.#take(message);
-    };
-    this.#socket.onclose = (closing) => (problem ? this.#refused(problem, token) : this.#closed(closing));
   }
 
   #take({ type, bytes }) {
-    if (type === "attached") {
-      this.isOpen = true;
-      this.#openedAt = performance.now();
-      this.obstacle = "";
-      this.#listener.changed();
-    } else if (type === "written") {
+    if (type === "written") {
       this.#writtenBytes = bytes;
       this.#flush();
     } else if (type === "skipped") {
@@ -113,34 +96,8 @@ export class SerialLine {
     }
   }
 
-  #refused(problem, token) {
-    const { status, state } = problem;
-    if (STATES_BEFORE_RUNNING.includes(state)) return this.#wait(`the guest is ${state}`);
-    // During a migration, the ledger names the old node for a moment longer than the guest is there.
-    const isTransient = this.#openedAt !== null && (status === 503 || state === "running");
-    if (isTransient) return this.#wait(problem.detail);
-    this.#listener.ended(refusal(status, problem, token).message);
-  }
-
-  #closed({ code, reason }) {
-    const now = performance.now();
-    if (this.isOpen && now - this.#openedAt > STABLE_MS) this.#waitsUntil = now + WAIT_MS_MAX;
-    this.isOpen = false;
+  #dropPaste() {
     if (this.#queue.length) this.#listener.warn("The rest of the paste was dropped.");
     this.#queue = new Uint8Array();
-    if (this.#openedAt === null) {
-      this.#listener.ended("the API does not answer, or its proxy does not pass WebSockets on");
-    } else if (TRANSIENT_CLOSINGS.includes(code)) {
-      this.#wait(reason || "the connection to the API was lost");
-    } else {
-      this.#listener.ended(reason);
-    }
-  }
-
-  #wait(obstacle) {
-    if (performance.now() > this.#waitsUntil) return this.#listener.ended(obstacle);
-    this.obstacle = obstacle;
-    this.#retry = setTimeout(() => this.#connect(), RETRY_MS);
-    this.#listener.changed();
   }
 }

@@ -30,6 +30,7 @@ import {
 } from "../ui/widgets.js";
 import { instanceDisks } from "./disks.js";
 import { tagLinks } from "./instances.js";
+import { screenSection } from "./screen.js";
 import { instanceSnapshots } from "./snapshots.js";
 
 const lines = (texts) => texts.map((text) => el("p", copyable(text)));
@@ -119,6 +120,7 @@ export const instanceView = (id) =>
           sentence(inPlainWords(waiting.reason)),
         ),
       hasConsole && accessCard(instance),
+      hasConsole && instance.node && screenSection(uuid),
       hasConsole && instance.node && may("GET /instances/{uuid}/console") && section("Console", serialConsole(uuid)),
       hasConsole && instance.node && instanceLoad(instance),
       section("Details", el("div.card.two-columns", details(instance))),
