@@ -128,5 +128,5 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
         page.visit(view)
         assert not page.texts("main :is(button:not(.pager *, .periods *), [type=checkbox], .empty[role=status])"), view
 
-    assert "Console" not in page.texts("main h2")
+    assert not {"Screen", "Console"} & set(page.texts("main h2"))
     admin.delete(f"/auth/namespaces/system/keys/{name}").raise_for_status()

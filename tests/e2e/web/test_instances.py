@@ -235,8 +235,8 @@ def test_page_begins_with_the_login_and_the_list_has_the_load(served, admin, pag
     page.sees("25 %")
     page.visit(f"instances/{uuid}")
     page.sees("fleet knows of no login")
-    assert page.texts("main h2")[0] == "Console"
-    assert page.run("$('[aria-label=Console]').getBoundingClientRect().top < innerHeight")
+    assert page.texts("main h2")[:2] == ["Screen", "Console"]
+    assert page.run("$('[aria-label=Screen]').getBoundingClientRect().top < innerHeight")
 
     def login(**fields: Any) -> str:
         instance = admin.get(f"/instances/{uuid}").json() | {"ssh_keys": ["a key"]} | fields

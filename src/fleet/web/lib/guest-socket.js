@@ -24,6 +24,7 @@ export class GuestSocket {
   #retry = null;
   #waitsSince = performance.now();
   #openedAt = null;
+  #isFirstTry = true;
 
   constructor(path, waitMsMax, listener) {
     this.#path = path;
@@ -77,6 +78,7 @@ export class GuestSocket {
 
   #open() {
     this.isOpen = true;
+    this.#isFirstTry = false;
     this.#openedAt = performance.now();
     this.obstacle = "";
     this.#listener.opened();
@@ -92,18 +94,18 @@ export class GuestSocket {
   }
 
   #refused(problem, token) {
-    const { status, state } = problem;
-    if (STATES_BEFORE_RUNNING.includes(state)) return this.#wait(`the guest is ${state}`);
+    const { status, state, cause } = problem;
+    if (!cause && STATES_BEFORE_RUNNING.includes(state)) return this.#wait(`the guest is ${state}`);
     // During a migration, the ledger names the old node for a moment longer than the guest is there. And a lost
     // connection counts against the limits until its end is noticed.
-    const isTransient = this.#openedAt !== null && (status === 503 || status === 429 || state === "running");
-    if (isTransient) return this.#wait(problem.detail);
+    const isTransient = status === 503 || status === 429 || (state === "running" && !cause);
+    if (isTransient && !this.#isFirstTry) return this.#wait(problem.detail);
     this.#listener.ended(refusal(status, problem, token).message);
   }
 
   #closed({ code, reason }) {
     this.#lose();
-    if (this.#openedAt === null) {
+    if (this.#isFirstTry) {
       this.#listener.ended("the API does not answer, or its proxy does not pass WebSockets on");
     } else if (TRANSIENT_CLOSINGS.includes(code)) {
       this.#wait(reason || "the connection to the API was lost");
@@ -116,6 +118,7 @@ export class GuestSocket {
     const waitedMs = performance.now() - this.#waitsSince;
     if (waitedMs > this.#waitMsMax) return this.#listener.ended(obstacle);
     this.obstacle = obstacle;
+    this.#isFirstTry = false;
     const pauseMs = Math.min(Math.max(waitedMs / 10, PAUSE_MS.min), PAUSE_MS.max);
     this.#retry = setTimeout(() => this.#connect(), pauseMs);
     this.#listener.changed();
