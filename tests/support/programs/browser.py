@@ -142,6 +142,31 @@ class Page:
         self.sees("Sign out")
 
 
+class Frame:
+    """A sandboxed frame, which is a process with a DevTools session of its own."""
+
+    def __init__(self, page: Page, path: str) -> None:
+        self._page = page
+        targets = page.send("Target.getTargets")["targetInfos"]
+        (frame,) = [target for target in targets if target["url"].endswith(path)]
+        self._session = page.send("Target.attachToTarget", targetId=frame["targetId"], flatten=True)
+        self.send("Runtime.enable")
+        self.send("Log.enable")
+
+    def send(self, method: str, **params: Any) -> Any:
+        own = self._page.session
+        self._page.session = self._session
+        try:
+            return self._page.send(method, **params)
+        finally:
+            self._page.session = own
+
+    def run(self, script: str) -> Any:
+        reply = self.send("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
+        assert "exceptionDetails" not in reply, reply
+        return reply["result"].get("value")
+
+
 @contextmanager
 def open_page(url: str, folder: Path, width: int = 390) -> Iterator[Page]:
     options = ["--headless", "--disable-gpu", "--remote-debugging-pipe", f"--user-data-dir={folder}/profile"]

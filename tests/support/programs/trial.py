@@ -1,6 +1,7 @@
 """`fleet run` with its two real hosts, driven by the command line and by SSH."""
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +18,11 @@ class Trial:
     def __init__(self, folder: Path) -> None:
         self.state = folder / "var"
         self.key = folder / "key" if self.state.exists() else new_key(folder)
+
+    @property
+    def url(self) -> str:
+        (url,) = re.findall(r"FLEET_URL=(.+)", (self.state / "env.sh").read_text())
+        return url
 
     def fleet(self, words: str):
         script = f'. "$0"/env.sh; fleet --json {words}'

@@ -1,10 +1,9 @@
-"""The web console's terminal in Chromium. Its sandboxed frame is a process with a DevTools session of its own."""
+"""The web console's terminal in Chromium."""
 
 import json
-from typing import Any
 
 from tests.servers import wait_until
-from tests.support.programs.browser import WAIT_SECONDS, Page
+from tests.support.programs.browser import WAIT_SECONDS, Frame, Page
 
 CONTROL = 2  # a modifier of DevTools
 ROWS = "[...document.querySelectorAll('.xterm-rows > div')]"
@@ -17,25 +16,8 @@ class WebTerminal:
         self.page = page
         page.activate("Connect")
         page.sees("Connected.")
-        targets = page.send("Target.getTargets")["targetInfos"]
-        (frame,) = [target for target in targets if target["url"].endswith("/terminal/")]
-        self.session = page.send("Target.attachToTarget", targetId=frame["targetId"], flatten=True)
-        self._send("Runtime.enable")
-        self._send("Log.enable")
+        self.run = Frame(page, "/terminal/").run
         wait_until(self.has_focus, seconds=WAIT_SECONDS, what="the terminal has the focus")
-
-    def _send(self, method: str, **params: Any) -> Any:
-        own = self.page.session
-        self.page.session = self.session
-        try:
-            return self.page.send(method, **params)
-        finally:
-            self.page.session = own
-
-    def run(self, script: str) -> Any:
-        reply = self._send("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
-        assert "exceptionDetails" not in reply, reply
-        return reply["result"].get("value")
 
     def has_focus(self) -> bool:
         is_in_frame = self.page.run("document.activeElement.matches('iframe')")

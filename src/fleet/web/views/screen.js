@@ -70,7 +70,7 @@ class GuestScreen extends HTMLElement {
 }
 customElements.define("guest-screen", GuestScreen);
 
-/** The permissions list no WebSocket. The screen needs the same right as typing on it. */
+/** The permissions list no WebSocket. The screen needs the same right as the console. */
 export const screenSection = (uuid) =>
-  may("POST /instances/{uuid}/keys") &&
+  may("GET /instances/{uuid}/console") &&
   section("Screen", Object.assign(el("guest-screen", { key: uuid, tabindex: -1 }), { uuid }));
