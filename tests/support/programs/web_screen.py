@@ -84,7 +84,9 @@ class WebScreen:
         """Takes lower-case letters, digits and `CODES`."""
         code = CODES.get(character) or (f"Digit{character}" if character.isdigit() else f"Key{character.upper()}")
         for kind in ("keyDown", "keyUp"):
-            self.page.send("Input.dispatchKeyEvent", type=kind, key="Enter" if code == "Enter" else character, code=code)
+            self.page.send(
+                "Input.dispatchKeyEvent", type=kind, key="Enter" if code == "Enter" else character, code=code
+            )
 
     def enter(self, prompt: str, command: str) -> None:
         """Type a command after the last line, and wait for each echo: a BIOS keeps only 15 keys."""

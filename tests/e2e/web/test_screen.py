@@ -1,0 +1,118 @@
+"""A guest's screen in the web console. tests/soak/test_web_screen.py has the restarts, the pointer and Memtest."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from fleet.ledger.db.database import Database
+from tests.e2e.web.steps import in_module
+from tests.hypervisor.conftest import host_packages, hosts_folder
+from tests.provision import GRUB_DISC, NOVNC, required
+from tests.support.api.served import As, Names, Served
+from tests.support.guests.screen_text import vga_font
+from tests.support.ledger import fleet_setup
+from tests.support.programs.browser import Frame, Page
+from tests.support.programs.trial import running_trial
+from tests.support.programs.web_screen import WebScreen, signed_in
+
+pytestmark = pytest.mark.system
+
+__all__ = ["host_packages", "hosts_folder"]
+
+# Feeds a `ScreenLine` 100 MiB through a stand-in for the WebSocket. The frame acknowledges them only if it `reads`.
+FLOOD = """(async (reads) => {
+  const { WebSocket } = window;
+  let socket, frame, outcome;
+  window.WebSocket = class {
+    constructor() { socket = this; }
+    close() {}
+  };
+  const line = new module.ScreenLine("web", { opened: (port) => (frame = port), changed() {}, ended: (why) => (outcome = why) });
+  window.WebSocket = WebSocket;
+  socket.onmessage({ data: '{"type": "attached"}' });
+  let mebibytes = 0;
+  for (; mebibytes < 100 && !outcome; mebibytes++) {
+    socket.onmessage({ data: new ArrayBuffer(1024 ** 2) });
+    if (!reads) continue;
+    frame.postMessage({ type: "read", size: 1024 ** 2 });
+    await new Promise((resolve) => {
+      socket.send = resolve; // messages keep their order, so the acknowledgement has then arrived
+      frame.postMessage({ type: "bytes", bytes: Uint8Array.of(0) });
+    });
+  }
+  line.close();
+  return [mebibytes, outcome ?? null];
+})"""
+
+
+@pytest.mark.timeout(600)
+def test_grub_is_read_and_typed_on_while_it_migrates(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
+    disc = required(GRUB_DISC).path
+    with running_trial(hosts_folder) as trial, signed_in(trial, tmp_path, width=1280) as page:
+        trial.fleet(f"image add grub {disc}")
+        created = trial.fleet("instance create box --cdrom grub --memory 128M --disk 1G --wait")
+        screen = WebScreen(page, created["uuid"], vga_font(host_packages))
+        screen.shows("GNU GRUB")
+        screen.save_window("grub-menu")
+        assert screen.frame.run("origin") == "null"  # so the page's storage is closed to it
+        screen.press("c")
+        screen.enter("grub> ", "echo here")
+        screen.shows("\nhere\n")
+
+        screen.mark_connection()
+        trial.fleet("instance migrate box --wait")
+
+        screen.await_new_connection()
+        assert trial.fleet("instance show box")["node"] != created["node"]
+        screen.enter("grub> ", "echo there")
+        screen.shows("\nthere\n")
+        assert "\nhere\n" in screen.text()
+        screen.save_window("grub-migrated")
+
+        page.send("Input.dispatchKeyEvent", type="keyDown", key="]", code="BracketRight", modifiers=2)  # with Ctrl
+        page.wait_for("document.activeElement.matches('.screen button')")
+        page.activate("Close screen")
+        page.sees("The screen was closed")
+
+
+def test_each_refusal_has_its_words(served: Served, admin: As, page: Page, new_name: Names) -> None:
+    def guest_on_new_node(**node_fields) -> str:
+        node = new_name("node")
+        served.node(node, **node_fields)
+        return admin.post("/instances", {"cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()["uuid"]
+
+    def set_state(uuid: str, state: str) -> None:
+        with closing(Database(served.database_url)) as db:
+            fleet_setup.execute(db, "UPDATE instances SET state = :state WHERE uuid = :uuid", state=state, uuid=uuid)
+
+    simulated = guest_on_new_node()
+    page.sign_in("system", served.admin_key)
+    page.visit(f"instances/{simulated}")
+    page.activate("Open screen")
+    page.sees("this control host lacks noVNC")
+
+    (served.folder / "novnc").symlink_to(required(NOVNC).folder)
+    page.activate("Open screen")
+    page.sees("its node is simulated")
+
+    on_old_worker = guest_on_new_node(worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach"]})
+    set_state(on_old_worker, "stopped")
+    page.visit(f"instances/{on_old_worker}")
+    page.activate("Open screen")
+    page.sees("Waiting to connect: the guest is stopped")
+    assert Frame(page, "/screen/").run("origin") == "null"
+    assert page.fits()
+    set_state(on_old_worker, "running")
+    page.sees("No screen: ")
+    assert "upgrade" in page.texts("guest-screen [role=alert]")[0]
+
+
+def test_line_ends_before_a_frame_that_reads_nothing_fills_the_memory(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+
+    assert in_module(page, "lib/screen-line.js", f"{FLOOD}(true)") == [100, None]
+    assert in_module(page, "lib/screen-line.js", f"{FLOOD}(false)") == [
+        65,
+        "this browser cannot keep up with the screen",
+    ]
