@@ -1,4 +1,4 @@
-"""The web console's screen in Chromium, with the trial's real guests. tests/e2e/web/test_screen.py has the short test."""
+"""The web console's screen in Chromium, with the trial's real guests. tests/e2e/web/test_screen.py is shorter."""
 
 import os
 import re

@@ -28,7 +28,8 @@ FLOOD = """(async (reads) => {
     constructor() { socket = this; }
     close() {}
   };
-  const line = new module.ScreenLine("web", { opened: (port) => (frame = port), changed() {}, ended: (why) => (outcome = why) });
+  const listener = { opened: (port) => (frame = port), changed() {}, ended: (why) => (outcome = why) };
+  const line = new module.ScreenLine("web", listener);
   window.WebSocket = WebSocket;
   socket.onmessage({ data: '{"type": "attached"}' });
   let mebibytes = 0;

@@ -80,8 +80,8 @@ export class ScreenLine {
   #passToFrame(bytes) {
     this.#silentTicks = 0;
     this.#unreadBytes += bytes.byteLength;
-    if (this.#unreadBytes > UNREAD_BYTES_MAX) return this.#listener.ended("this browser cannot keep up with the screen");
-    this.#port.postMessage({ type: "bytes", bytes }, [bytes]);
+    if (this.#unreadBytes > UNREAD_BYTES_MAX) this.#listener.ended("this browser cannot keep up with the screen");
+    else this.#port.postMessage({ type: "bytes", bytes }, [bytes]);
   }
 
   #take({ type, bytes, size }) {
