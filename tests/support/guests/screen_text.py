@@ -1,4 +1,4 @@
-"""Reads a picture of a text console. The BIOS, GRUB on it, and Linux all use the VGA font of 8 x 16 pixels."""
+"""Reads a picture of a text console with a VGA font of 8 x 16 pixels."""
 
 import functools
 from pathlib import Path
@@ -14,11 +14,15 @@ FIRST_GLYPHS = bytes(GLYPH_HEIGHT) + bytes.fromhex("00007e81a58181bd9981817e0000
 
 @functools.cache
 def vga_font(host_packages: Path) -> dict[bytes, str]:
-    """The printable ASCII characters by their rows of pixels, from the ROM of QEMU's display."""
+    """The font of the text mode, from the ROM of QEMU's display. The BIOS, GRUB on it, and Linux use it."""
     rom_path = "usr/share/seabios/vgabios-stdvga.bin"
     unpacked = host_packages / "root" / rom_path
-    rom = (unpacked if unpacked.exists() else Path("/", rom_path)).read_bytes()
-    glyphs = rom[rom.index(FIRST_GLYPHS) :]
+    return font_in((unpacked if unpacked.exists() else Path("/", rom_path)).read_bytes())
+
+
+def font_in(program: bytes) -> dict[bytes, str]:
+    """Return the printable ASCII characters by their rows of pixels."""
+    glyphs = program[program.index(FIRST_GLYPHS) :]
     return {glyphs[code * GLYPH_HEIGHT : (code + 1) * GLYPH_HEIGHT]: chr(code) for code in range(32, 127)}
 
 
