@@ -35,7 +35,7 @@ KEY_PAUSE_SECONDS = 0.03  # an emulated guest loses faster keys
 class VncViewer:
     """`receive` returns some bytes within the given seconds, or raises TimeoutError."""
 
-    def __init__(self, send: Callable[[bytes], object], receive: Callable[[float], bytes]) -> None:
+    def __init__(self, send: Callable[[bytes], object], receive: Callable[[float], bytes], *, is_shared: bool = True) -> None:
         self._send = send
         self._receive = receive
         self._unread = bytearray()
@@ -44,7 +44,7 @@ class VncViewer:
         assert NO_SECURITY in self._read(self._read(1)[0])
         send(bytes([NO_SECURITY]))
         assert self._read(4) == bytes(4)
-        send(b"\x01")  # shares the screen
+        send(bytes([is_shared]))
         width, height, name_bytes = self._unpack(">HH16xI")
         self._read(name_bytes)
         self._picture = Image.new("RGB", (width, height))
@@ -52,8 +52,8 @@ class VncViewer:
         send(struct.pack(">BxHii", 2, 2, RAW, DESKTOP_SIZE))
 
     @classmethod
-    def over_socket(cls, connection: socket.socket) -> "VncViewer":
-        return cls(connection.sendall, partial(_receive_from_socket, connection))
+    def over_socket(cls, connection: socket.socket, *, is_shared: bool = True) -> "VncViewer":
+        return cls(connection.sendall, partial(_receive_from_socket, connection), is_shared=is_shared)
 
     @classmethod
     def over_websocket(cls, websocket: ClientConnection) -> "VncViewer":

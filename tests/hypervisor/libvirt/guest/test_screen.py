@@ -1,0 +1,109 @@
+"""The VNC servers of real guests: who gets one, what it listens on, and what a move does to it."""
+
+import struct
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import psutil
+import pytest
+
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.model.display import NoScreen
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.progress import never, no_progress
+from tests.hypervisor.host_pair import GUEST, UUID, Node, nodes  # noqa: F401 - a fixture
+from tests.hypervisor.libvirt_driver import load_binding
+from tests.support.guests.vnc_viewer import VncViewer
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+
+FOREIGN = """<domain type='qemu'><name>foreign</name><uuid>{uuid}</uuid><memory unit='MiB'>16</memory>
+<os><type arch='x86_64' machine='pc'>hvm</type></os><devices>{devices}</devices></domain>"""
+VIDEO = "<video><model type='vga'/></video>"
+
+
+def assert_shows_picture(driver: LibvirtHypervisor) -> None:
+    with closing(driver.open_screen(UUID)) as screen:
+        VncViewer.over_socket(screen).await_picture(lambda picture: picture.getbbox())
+
+
+def listening_ports(node: Node) -> set[int]:
+    """Return the TCP ports of the host's processes, as the kernel lists them."""
+    processes = psutil.Process(node.host.pids()["init"]).children(recursive=True)
+    assert any(process.name().startswith("qemu") for process in processes)
+    connections = [connection for process in processes for connection in process.net_connections("tcp")]
+    return {connection.laddr.port for connection in connections if connection.status == psutil.CONN_LISTEN}
+
+
+def assert_serves_without_port(node: Node) -> None:
+    assert_shows_picture(node.driver)
+    forwarded = {int(address.rpartition(":")[2]) for address in node.driver.guest(UUID).ports.values()}
+    assert listening_ports(node) <= forwarded
+    assert "<graphics" not in node.host.run(["virsh", "dumpxml", "--inactive", UUID]).stdout
+
+
+def move(source: Node, destination: Node) -> None:
+    destination.driver.receive(GUEST)
+    source.driver.migrate(MigrationSpec(UUID, destination.endpoint))
+    source.driver.delete(UUID)
+
+
+def test_guest_from_before_the_upgrade_migrates_and_has_a_screen_from_its_next_start_on(nodes: list[Node]) -> None:  # noqa: F811
+    a, b = nodes
+    a.driver.create(replace(GUEST, starts=False))
+    with pytest.raises(HypervisorError, match="does not run"):
+        a.driver.open_screen(UUID)
+    a.host.run(["virsh", "start", UUID])  # from the stored definition
+    assert a.driver.open_screen(UUID) is NoScreen.NEEDS_RESTART
+
+    move(a, b)
+    assert b.driver.open_screen(UUID) is NoScreen.NEEDS_RESTART
+    b.driver.stop(UUID, force=True)
+    b.driver.start(UUID)
+    assert_serves_without_port(b)
+
+    with closing(b.driver.open_screen(UUID)) as screen:
+        viewer = VncViewer.over_socket(screen)
+        move(b, a)
+        with pytest.raises(ConnectionError):
+            viewer.picture()
+    assert_serves_without_port(a)
+
+    a.driver.save(UUID, no_progress, never)
+    a.driver.start(UUID)
+    assert_serves_without_port(a)
+
+
+def test_viewer_cannot_shut_out_others_or_cut_the_power(nodes: list[Node]) -> None:  # noqa: F811
+    driver = nodes[0].driver
+    driver.create(GUEST)
+    with closing(driver.open_screen(UUID)) as first, closing(driver.open_screen(UUID)) as second:
+        viewer = VncViewer.over_socket(first)
+        VncViewer.over_socket(second, is_shared=False).picture()
+        viewer.picture()
+
+        first.sendall(struct.pack(">BxHii", 2, 2, 0, -309))  # it offers the extension xvp
+        first.sendall(struct.pack(">BxBB", 250, 1, 2))  # and asks for a shutdown
+        with pytest.raises(ConnectionError):  # QEMU ends a connection that uses an extension which it has not confirmed
+            viewer.picture()
+    assert_shows_picture(driver)
+
+
+def test_adopted_guest_keeps_its_devices(nodes: list[Node], host_packages: Path) -> None:  # noqa: F811
+    node = nodes[0]
+    own_server = "<graphics type='vnc' passwd='secret'><listen type='none'/></graphics>"
+    with closing(load_binding(host_packages).open(node.host.uri)) as connection:
+        for devices in ("", VIDEO, VIDEO + own_server):
+            domain = connection.defineXML(FOREIGN.format(uuid=UUID, devices=devices))
+            node.driver.adopt(UUID, "foreign", "system")
+            stored = domain.XMLDesc(0)
+            node.driver.start(UUID)
+            if devices:
+                assert_shows_picture(node.driver)
+            else:
+                assert node.driver.open_screen(UUID) is NoScreen.NO_DISPLAY
+            node.driver.stop(UUID, force=True)
+            assert domain.XMLDesc(0) == stored
+            node.driver.delete(UUID, keep_disks=True)
