@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from unittest.mock import patch
@@ -19,6 +20,7 @@ from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny
 from tests.servers import wait_until
+from tests.support.guests.vnc_viewer import VncViewer
 from tests.user_shell import download_environment
 
 pytestmark = pytest.mark.timeout(1800)
@@ -62,7 +64,15 @@ def arm_packages(host_packages, tmp_path):
     shutil.rmtree(packages)
 
 
-def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_folder, monkeypatch):
+def await_output(driver, text, times=1):
+    wait_until(
+        lambda: driver.console(UUID, 0, 1_000_000).content.count(text) >= times,
+        seconds=BOOT_SECONDS_MAX,
+        what=f"{text!r} on the serial port",
+    )
+
+
+def test_linux_boots_through_uefi_and_the_firmware_has_screen_and_keyboard(arm_packages, hosts_folder, monkeypatch):
     folder = hosts_folder / "node"
     put_firmware(arm_packages, folder, "60-edk2-aarch64.json")
     [kernel] = arm_packages.glob("kernel/boot/vmlinuz-*")
@@ -80,16 +90,22 @@ def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_
         )
 
         # The initramfs is empty, so this is the end of a complete boot.
-        wait_until(
-            lambda: b"Unable to mount root fs" in driver.console(UUID, 0, 1_000_000).content,
-            seconds=BOOT_SECONDS_MAX,
-            what="the kernel's message on the serial port",
-        )
+        await_output(driver, b"Unable to mount root fs")
 
         assert all(driver.add_disk(UUID, Disk(f"more-{number}", 1)) for number in range(7))
         assert "uefi" in driver.guest(UUID).features
         assert read_variables(driver.folder / UUID) != (folder / "firmware/AAVMF_VARS.fd").read_bytes()
         driver.delete(UUID)
         assert list(driver.folder.iterdir()) == []
+
+        # With nothing to boot, the firmware starts its shell. That reads the keyboard, and prints to both consoles.
+        driver.create(replace(GUEST, memory_mb=512))
+        with closing(driver.open_screen(UUID)) as screen:
+            viewer = VncViewer.over_socket(screen)
+            await_output(driver, b"Shell>")
+            before = viewer.picture()
+            viewer.type("ver\n")
+            await_output(driver, b"UEFI Interactive Shell", times=2)
+            viewer.await_picture(lambda picture: picture.tobytes() != before.tobytes())
     finally:
         host.stop()

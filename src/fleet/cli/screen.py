@@ -33,7 +33,9 @@ def serve_screen(cli: CliContext, instance: Mapping[str, Any], port: int) -> Non
     try:
         listener = socket.create_server((ADDRESS, port))
     except OSError as error:
-        raise Misused(f"port {port} cannot be used: {reason(error)}", "without --port, fleet takes a free one") from None
+        raise Misused(
+            f"port {port} cannot be used: {reason(error)}", "without --port, fleet takes a free one"
+        ) from None
     with listener:
         open_websocket(cli, f"{path}/screen").close()  # a refusal must come before the user starts a viewer
         gate = PasswordGate(listener)

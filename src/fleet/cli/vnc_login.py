@@ -117,7 +117,7 @@ class PasswordGate:
 def response_to(challenge: bytes, password: str) -> bytes:
     """VNC uses DES, with the bits of each byte of the key reversed. Triple DES with three equal keys is the same."""
     key = bytes(int(f"{byte:08b}"[::-1], 2) for byte in password.encode())
-    return Cipher(TripleDES(3 * key), modes.ECB()).encryptor().update(challenge)  # noqa: S304, S305 - the protocol
+    return Cipher(TripleDES(3 * key), modes.ECB()).encryptor().update(challenge)  # noqa: S305 - the protocol
 
 
 def greet_server(send: Callable[[bytes], None], receive: Callable[[], bytes]) -> None:

@@ -57,4 +57,7 @@ def open_websocket(cli: CliContext, path: str) -> ClientConnection:
         document = json.loads(response.body)
     if isinstance(document, dict) and "code" in document:
         raise describe_refusal(document, path, None)
-    raise Unexpected(f"{url} refused the WebSocket with {response.status_code} {response.reason_phrase}")
+    problem = f"{url} refused the WebSocket with {response.status_code} {response.reason_phrase}"
+    if response.status_code == HTTPStatus.FORBIDDEN:  # the answer to an unknown path
+        problem += "; its sf-api may be too old for this command"
+    raise Unexpected(problem)

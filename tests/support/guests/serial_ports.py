@@ -1,15 +1,18 @@
-"""The console sessions of a worker, in this process, with stand-ins for the guests' serial ports."""
+"""The console sessions of a worker, in this process, with stand-ins for the guests' serial ports and screens."""
 
+import socket
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from queue import SimpleQueue
 from typing import Any
 
 from fleet.agent.attach import Consoles
 from fleet.agent.questions import answer_question
 from fleet.hypervisor.contract import ConsolePart
+from fleet.model.display import NoScreen
 from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.questions import answer_questions
@@ -48,6 +51,20 @@ class EchoPort:
 class EchoDriver:
     def __init__(self) -> None:
         self.ports: dict[str, EchoPort] = defaultdict(EchoPort)
+        self.screens: dict[str, SimpleQueue[socket.socket]] = defaultdict(SimpleQueue)  # QEMU's end of each connection
+        self.without_screen: dict[str, NoScreen] = {}
+
+    def open_screen(self, uuid: str) -> socket.socket | NoScreen:
+        if uuid in self.without_screen:
+            return self.without_screen[uuid]
+        of_worker, of_qemu = socket.socketpair()
+        self.screens[uuid].put(of_qemu)
+        return of_worker
+
+    def close_screens(self) -> None:
+        for connections in self.screens.values():
+            while not connections.empty():
+                connections.get().close()
 
     def open_serial_port(self, uuid: str) -> EchoPort:
         self.ports[uuid].is_open = True
@@ -74,3 +91,5 @@ def serving_consoles(redis_url: str, node_id: int, driver: Any = None) -> Iterat
         finally:
             stop.set()
             thread.join(60)
+            if isinstance(driver, EchoDriver):
+                driver.close_screens()

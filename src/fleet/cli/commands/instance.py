@@ -451,6 +451,18 @@ app.command(epilog=KEYS_EXAMPLES)(keys)
 
 
 @app.command()
+def screen(
+    cli: CliContext,
+    instance: Instance,
+    port: Annotated[int | None, Option(min=1, max=65535, help="The loopback port; by default a free one")] = None,
+) -> None:
+    """Serve the guest's screen to a VNC viewer on this machine, with a one-time password."""
+    from fleet.cli.screen import serve_screen  # the other commands start faster without `websockets`
+
+    serve_screen(cli, cli.api.get(instance_path(cli, instance)), port or 0)
+
+
+@app.command()
 def migrate(
     cli: CliContext,
     instance: Instance,

@@ -1,4 +1,4 @@
-"""`fleet instance console --attach` in a terminal, through all daemons to a real guest."""
+"""`fleet instance console --attach` in a terminal, and a viewer of the screen, through all daemons to a real guest."""
 
 from pathlib import Path
 
@@ -6,6 +6,8 @@ import pytest
 
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
 from tests.servers import wait_until
+from tests.support.guests.screen_text import screen_text, vga_font
+from tests.support.guests.vnc_viewer import viewing
 from tests.support.programs.terminal import Terminal
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
@@ -27,6 +29,11 @@ def test_terminal_reaches_guest_until_it_stops(host_packages: Path) -> None:
         with attached(node) as first, attached(node) as second:
             first.expect(b"another connection has taken the console over")
             assert first.exit_code() == 1
+
+            with viewing(node.plane.url, node.caller.token(), "web") as viewer:  # it has a seat of its own
+                viewer.await_picture(lambda picture: "web:~#" in screen_text(picture, vga_font(host_packages)))
+                viewer.type("echo typed=$((7 * 6)) > /dev/ttyS0\n")
+                second.expect(b"typed=42")
 
             second.press(b"while :; do echo flood$((1 + 1)); done\r")
             second.expect(b"flood2\r\n" * 200)
