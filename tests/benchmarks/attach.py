@@ -37,8 +37,8 @@ def echo_times(rounds: int) -> list[Figure]:
         for _ in range(rounds):
             attached += _through_fleet(node)
             direct += _direct(node, uuid)
-    floor = _figure("floor: echo of a key through libvirt's console stream, p95", direct)
-    whole = _figure("echo of a key on the attached console, p95", attached)
+    floor = echo_figure("floor: echo of a key through libvirt's console stream, p95", direct)
+    whole = echo_figure("echo of a key on the attached console, p95", attached)
     added = whole.value - floor.value
     return [
         floor,
@@ -63,6 +63,6 @@ def _direct(node: LibvirtNode, uuid: str) -> list[float]:
     return times
 
 
-def _figure(name: str, seconds: list[float]) -> Figure:
+def echo_figure(name: str, seconds: list[float]) -> Figure:
     detail = f"{len(seconds)} keys, p50 {1000 * statistics.median(seconds):.1f} ms"
     return Figure(name=name, value=1000 * statistics.quantiles(seconds, n=20)[-1], unit="ms", detail=detail)

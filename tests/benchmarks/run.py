@@ -50,6 +50,7 @@ from tests.benchmarks import (
     rebalances,
     reconcile_passes,
     reliefs,
+    screen,
     snapshots,
     starts,
     storage_creates,
@@ -81,6 +82,7 @@ NAMES = (
     "guests",
     "unwatched-guests",
     "attach",
+    "screen",
     "snapshots",
     "increments",
     "disk-move",
@@ -157,6 +159,9 @@ class Bench:
             self._measure(lambda: unwatched_guests.measure(self._releases(), self._pace[0]))
         if "attach" in self._only:
             self._measure(lambda: attach.echo_times(self._pace[0]))
+        if "screen" in self._only:
+            self._measure(lambda: screen.echo_times(self._pace[0]))
+            self._measure(lambda: screen.rates(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
         if "increments" in self._only:

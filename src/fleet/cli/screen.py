@@ -1,5 +1,6 @@
 """`fleet instance screen`: serves a guest's screen on a loopback port, to one native viewer at a time."""
 
+import os
 import socket
 import sys
 import threading
@@ -18,7 +19,6 @@ from fleet.cli.output import note
 from fleet.cli.session import CliContext
 from fleet.cli.vnc_login import PasswordGate, greet_server
 from fleet.cli.websocket import open_websocket
-from fleet.client.errors import reason
 
 ADDRESS: Final = "127.0.0.1"
 READ_BYTES: Final = 16 * 1024
@@ -34,7 +34,7 @@ def serve_screen(cli: CliContext, instance: Mapping[str, Any], port: int) -> Non
         listener = socket.create_server((ADDRESS, port))
     except OSError as error:
         raise Misused(
-            f"port {port} cannot be used: {reason(error)}", "without --port, fleet takes a free one"
+            f"port {port} cannot be used: {os.strerror(error.errno or 0)}", "without --port, fleet takes a free one"
         ) from None
     with listener:
         open_websocket(cli, f"{path}/screen").close()  # a refusal must come before the user starts a viewer

@@ -47,7 +47,7 @@ class VncViewer:
         send(bytes([is_shared]))
         width, height, name_bytes = self._unpack(">HH16xI")
         self._read(name_bytes)
-        self._picture = Image.new("RGB", (width, height))
+        self.last_picture = Image.new("RGB", (width, height))
         send(struct.pack(">B3xBB??HHHBBB3x", 0, 32, 24, False, True, 255, 255, 255, 16, 8, 0))
         send(struct.pack(">BxHii", 2, 2, RAW, DESKTOP_SIZE))
 
@@ -62,10 +62,10 @@ class VncViewer:
     def picture(self) -> Image.Image:
         """Return the whole screen as it is now."""
         while True:
-            size = self._picture.size
+            size = self.last_picture.size
             self.request_update(incremental=False)
-            if self.read_update() and size == self._picture.size:
-                return self._picture.copy()
+            if self.read_update() and size == self.last_picture.size:
+                return self.last_picture.copy()
 
     def await_picture(self, is_wanted: Callable[[Image.Image], object], seconds: float = SECONDS_MAX) -> Image.Image:
         deadline = time.monotonic() + seconds
@@ -77,7 +77,7 @@ class VncViewer:
         raise TimeoutError(f"the screen did not show the wanted picture within {seconds} s")
 
     def request_update(self, *, incremental: bool = True) -> None:
-        self._send(struct.pack(">B?HHHH", 3, incremental, 0, 0, *self._picture.size))
+        self._send(struct.pack(">B?HHHH", 3, incremental, 0, 0, *self.last_picture.size))
 
     def read_update(self) -> int:
         """Wait for the next update, and return how many pixels it has."""
@@ -88,11 +88,11 @@ class VncViewer:
         for _ in range(rectangles):
             left, top, width, height, encoding = self._unpack(">HHHHi")
             if encoding == DESKTOP_SIZE:
-                self._picture = Image.new("RGB", (width, height))
+                self.last_picture = Image.new("RGB", (width, height))
                 continue
             assert encoding == RAW
             part = Image.frombytes("RGB", (width, height), self._read(4 * width * height), "raw", "BGRX")
-            self._picture.paste(part, (left, top))
+            self.last_picture.paste(part, (left, top))
             pixels += width * height
         return pixels
 
