@@ -35,7 +35,9 @@ KEY_PAUSE_SECONDS = 0.03  # an emulated guest loses faster keys
 class VncViewer:
     """`receive` returns some bytes within the given seconds, or raises TimeoutError."""
 
-    def __init__(self, send: Callable[[bytes], object], receive: Callable[[float], bytes], *, is_shared: bool = True) -> None:
+    def __init__(
+        self, send: Callable[[bytes], object], receive: Callable[[float], bytes], *, is_shared: bool = True
+    ) -> None:
         self._send = send
         self._receive = receive
         self._unread = bytearray()

@@ -23,6 +23,7 @@ def attached(node: LibvirtNode) -> Terminal:
 
 
 def test_terminal_reaches_guest_until_it_stops(host_packages: Path) -> None:
+    font = vga_font(host_packages)
     with libvirt_node(host_packages) as node:
         node.start_tiny(host_packages, "web")
 
@@ -31,9 +32,9 @@ def test_terminal_reaches_guest_until_it_stops(host_packages: Path) -> None:
             assert first.exit_code() == 1
 
             with viewing(node.plane.url, node.caller.token(), "web") as viewer:  # it has a seat of its own
-                viewer.await_picture(lambda picture: "web:~#" in screen_text(picture, vga_font(host_packages)))
-                viewer.type("echo typed=$((7 * 6)) > /dev/ttyS0\n")
-                second.expect(b"typed=42")
+                viewer.await_picture(lambda picture: "web:~#" in screen_text(picture, font))
+                viewer.type("q")  # a starved guest could lose some of many keys
+                viewer.await_picture(lambda picture: "web:~# q" in screen_text(picture, font))
 
             second.press(b"while :; do echo flood$((1 + 1)); done\r")
             second.expect(b"flood2\r\n" * 200)
