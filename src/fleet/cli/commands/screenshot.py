@@ -24,7 +24,7 @@ KEYS_EXAMPLES: Final = f"""Examples:
   fleet instance keys web --text root enter
   fleet instance keys web --text - < password.txt
 
-The keys are a to z, 0 to 9, {", ".join(name for name in KEY_CODES if len(name) > 1)}.
+The keys are a to z, 0 to 9, f1 to f12, {", ".join(name for name in KEY_CODES if len(name) > 1 and name.isalpha())}.
 """
 
 Instance = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)]
@@ -65,7 +65,7 @@ def keys(
     ] = None,
     text: Annotated[
         list[str] | None,  # a list, because typer would silently keep only the last text
-        Option(help="Type this first, for a US layout; - reads the standard input, where a line break is Enter"),
+        Option(metavar="TEXT", help="Type this first, for a US layout; - reads it from the standard input"),
     ] = None,
     interval: Annotated[
         int, Option(min=INTERVAL_MS_MIN, max=INTERVAL_MS_MAX, metavar="MS", help="The pause after each key")
