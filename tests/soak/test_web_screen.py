@@ -176,24 +176,25 @@ def test_memtest_keeps_changing_and_fits_a_phone(trial: Trial, page: Page, font)
     wait_until(lambda: screen.canvas_box()[2] == 720, seconds=WAIT_SECONDS, what="the picture has its own size")
     assert page.fits()
 
-    screen.click("Esc")  # Memtest then reboots the guest
-    wait_until(lambda: "Time:" not in screen.text(), seconds=WAIT_SECONDS, what="the reboot")
+    screen.await_focus()
+    for kind in ("keyDown", "keyUp"):
+        page.send("Input.dispatchKeyEvent", type=kind, key="F1", code="F1")
+    screen.shows("Settings")
 
 
 def test_reset_is_back_in_time_for_the_menu_of_a_disc(trial: Trial, page: Page, font) -> None:
     trial.fleet(f"image add grub {required(GRUB_DISC).path}")
     uuid = trial.fleet("instance create box --cdrom grub --memory 128M --disk 1G --wait")["uuid"]
     screen = WebScreen(page, uuid, font)
-    screen.shows("GNU GRUB")
-    screen.press("c")
-    screen.shows("grub>")
+    screen.open_grub_prompt()
 
     screen.mark_connection()
     screen.click("Reset")
     page.sees("This cuts the power")
     page.activate("Reset")
     screen.await_new_connection()
-    screen.shows("GNU GRUB")
+    screen.shows("automatically")
+    print(screen.text().splitlines()[-1])  # how much of the countdown is left
     screen.press("c")
     screen.enter("grub> ", "echo back")
     screen.shows("\nback\n")

@@ -54,10 +54,8 @@ def test_grub_is_read_and_typed_on_while_it_migrates(host_packages: Path, hosts_
         trial.fleet(f"image add grub {disc}")
         created = trial.fleet("instance create box --cdrom grub --memory 128M --disk 1G --wait")
         screen = WebScreen(page, created["uuid"], vga_font(host_packages))
-        screen.shows("GNU GRUB")
-        screen.save_window("grub-menu")
         assert screen.frame.run("origin") == "null"  # so the page's storage is closed to it
-        screen.press("c")
+        screen.open_grub_prompt()
         screen.enter("grub> ", "echo here")
         screen.shows("\nhere\n")
 

@@ -95,6 +95,19 @@ class WebScreen:
             wait_until(lambda line=line: self.text().rstrip("_ ").endswith(line), seconds=WAIT_SECONDS, what=line)
             self.press(command[count : count + 1] or "\n")
 
+    def open_grub_prompt(self) -> None:
+        """The menu counts down from 30 s, and then shows an error. A space ends both."""
+
+        def menu_waits() -> bool:
+            self.press(" ")
+            text = self.text()
+            return "for a command-line" in text and "automatically" not in text
+
+        wait_until(menu_waits, seconds=WAIT_SECONDS, what="GRUB's menu", poll_seconds=READ_SECONDS)
+        self.save_window("grub-menu")
+        self.press("c")
+        self.shows("grub>")
+
     def click(self, name: str) -> None:
         """Tab goes to the guest, so the keyboard reaches the buttons only after it has left the screen."""
         found = f"$$('.screen button').find((button) => button.innerText === {json.dumps(name)})"
