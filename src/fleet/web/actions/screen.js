@@ -6,6 +6,8 @@ import { FLAG, TEXT } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { notice } from "../ui/widgets.js";
 
+const TYPING_MS_MAX = 270_000; // The API stops typing a little earlier.
+
 const typeText = (uuid, name) => ({
   title: `Type text into ${name}`,
   confirm: "Type",
@@ -14,8 +16,9 @@ const typeText = (uuid, name) => ({
     { name: "enter", label: "Press Enter after it", type: FLAG },
   ],
   preview: () => el("p", "The keys are those of a US keyboard. A guest with another layout gets other characters."),
-  async run({ text = "", enter }) {
-    await post(`/instances/${uuid}/keys`, { text: enter ? `${text}\n` : text });
+  async run({ text = "", enter }, { signal, report }) {
+    report(el("p.soft", "Typing… Close stops it."));
+    await request("POST", `/instances/${uuid}/keys`, { text: enter ? `${text}\n` : text }, {}, TYPING_MS_MAX, signal);
   },
 });
 

@@ -51,6 +51,7 @@ export async function request(
   body,
   headers = {},
   timeoutMs = TIMEOUT_MS[method === "GET" ? "read" : "write"],
+  signal = new AbortController().signal,
 ) {
   const token = session?.token;
   let response, document;
@@ -60,11 +61,12 @@ export async function request(
       headers: { ...(body && { "Content-Type": "application/json" }), ...bearer(token), ...headers },
       body: JSON.stringify(body),
       cache: "no-store",
-      signal: AbortSignal.timeout(timeoutMs),
+      signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]),
     });
     if (response.status === 204) return null;
     document = response.ok ? await response.json() : await response.json().catch(() => ({}));
   } catch {
+    signal.throwIfAborted();
     throw new Problem(0, { detail: "The service does not respond." });
   }
   if (response.ok) return document;

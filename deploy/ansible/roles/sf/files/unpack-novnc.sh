@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Unpack the distribution's noVNC into the folder $1, unless that has the offered version. Print the version if it is new.
+# Unpack the distribution's noVNC into the folder $1, unless that has the offered version. Print a new version.
 #
 # The package is not installed, because it depends on Node.js, websockify and OpenStack's libraries. The browser's
 # files need none of them. apt still checks the download against the mirror's signature.
