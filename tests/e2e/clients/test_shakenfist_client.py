@@ -13,6 +13,7 @@ from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port, wait_until
 from tests.support.api.scripted_api import dead_host
 from tests.support.api.served import As, Ended
+from tests.support.guests.discs import boot_disc
 from tests.support.programs import outside_tools
 
 pytestmark = pytest.mark.system
@@ -106,11 +107,14 @@ def sf(run):
 
 def carry_out(admin, uuid, kind, body):
     operation = admin.post(f"/instances/{uuid}/{kind}", body).raise_for_status().json()["operation_id"]
+    await_done(admin, operation)
 
+
+def await_done(admin, operation):
     def is_done():
         return admin.get(f"/operations/{operation}").json()["state"] == "done"
 
-    wait_until(is_done, seconds=SECONDS_MAX, what=f"the operation {kind}")
+    wait_until(is_done, seconds=SECONDS_MAX, what=f"the operation {operation}")
 
 
 def test_nodes(sf):
@@ -150,6 +154,24 @@ def test_life_of_a_tenants_instance(sf, admin, tmp_path):
     assert "shop" not in sf("namespace list").out
 
 
+def test_cdroms(sf, admin, tmp_path):
+    (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
+    admin.post("/images", {"name": "installer", "path": str(tmp_path / "installer.iso")}).raise_for_status()
+
+    typed = sf("--json instance create box 1 128 -d 8 -D type=cdrom,base=installer --uefi --configdrive none").json
+    short = sf("--json instance create live 1 128 -d 1@installer -d 8").json
+
+    for created, firmware in ((typed, "uefi"), (short, "bios")):
+        native = admin.get(f"/instances/{created['uuid']}").json()
+        assert (native["state"], native["cdroms"], native["disk_gb"]) == ("running", ["installer"], 8)
+        assert native["virtual_hardware"] == {"firmware": firmware, "seed": False, "tablet": True, "drives": True}
+    ejected = admin.delete(f"/instances/{typed['uuid']}/cdroms/1").raise_for_status().json()
+    await_done(admin, ejected["operation_id"])
+    assert sf("--json instance show box").json["disk_spec"] == typed["disk_spec"]
+    assert "cdrom" in sf("instance show box").out
+    assert sf("--json instance delete box").json["state"] == "deleted"
+
+
 def test_library(run):
     ended = run("python", "-c", LIBRARY)
     near, refusal, resources, namespace = ended.json
@@ -169,6 +191,7 @@ def test_library(run):
             "instance create vm 1 128 -d 1 -d 2@debian -n lan",
             "for a blank disk; network: fleet has no virtual networks",
         ),
+        ("instance create live 1 128 -D type=cdrom,base=installer", "needs a disk beside its CD-ROM"),
         ("instance show absent", "Resource not found: no such instance"),
         ("instance execute vm ls", "fleet runs no commands in guests"),
         ("network list", "fleet has no virtual networks"),

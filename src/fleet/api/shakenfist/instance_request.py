@@ -4,11 +4,12 @@ import base64
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final
 
-from pydantic import AfterValidator, Field, ValidationError
+from pydantic import Field, ValidationError
 
+from fleet.api.shakenfist import disks
+from fleet.api.shakenfist.disks import Disk, only
 from fleet.model.affinity import TagMatch
 from fleet.model.body_problems import StrictModel, problems_of
-from fleet.model.data_disks import DATA_DISKS_MAX, SIZE_GB_MAX
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.request import TAGS_MAX, InstanceRequest, Name
@@ -16,48 +17,14 @@ from fleet.model.ssh_key import RFC4716_BEGIN, is_private_key
 
 DEFAULT_VIDEO: Final = {"model": "cirrus", "memory": 16384}
 DEFAULT_CONFIGDRIVE: Final = "openstack-disk"
+NO_CONFIGDRIVE: Final = "none"
 TEXT_CHARACTERS_MAX: Final = 128 * 1024
 # What the caller knows fleet's fields as.
 FIELD_NAMES: Final = {
     "memory_mb": "memory",
-    "disk_gb": "disk[0].size",
-    "image": "disk[0].base",
     "ssh_keys": "ssh_key",
     "tags": "metadata.tags",
 }
-
-
-def _only(*accepted: Any, reason: str) -> AfterValidator:
-    def check(value: Any) -> Any:
-        if value is not None and value not in accepted:
-            raise ValueError(reason)
-        return value
-
-    return AfterValidator(check)
-
-
-def _image_name(base: str | None) -> str | None:
-    if base and "://" in base:
-        raise ValueError("fleet has no artifacts and fetches no URL for a create; name an image of `fleet image list`")
-    return base
-
-
-def _root_and_blanks(disks: list["Disk"]) -> list["Disk"]:
-    if not 1 <= len(disks) <= 1 + DATA_DISKS_MAX:
-        raise ValueError(f"an instance of fleet has 1 to {1 + DATA_DISKS_MAX} disks, not {len(disks)}")
-    for disk in disks[1:]:
-        if disk.base:
-            raise ValueError(f"only the first disk can have a base; leave out {shown(disk.base)} for a blank disk")
-        if not 1 <= (disk.size or 0) <= SIZE_GB_MAX:
-            raise ValueError(f"each disk after the first needs a size from 1 to {SIZE_GB_MAX} GiB")
-    return disks
-
-
-class Disk(StrictModel):
-    size: int | None = None  # None: the smallest that holds the image
-    base: Annotated[str | None, AfterValidator(_image_name)] = None
-    bus: Annotated[Any, _only("virtio", reason="fleet attaches disks only with virtio")] = None
-    type: Annotated[Any, _only("disk", reason="fleet attaches no CD-ROM, only a disk")] = "disk"
 
 
 class CreateBody(StrictModel):
@@ -67,28 +34,28 @@ class CreateBody(StrictModel):
     namespace: Name | None = None
     cpus: int
     memory: int
-    disk: Annotated[list[Disk], Field(fail_fast=True), AfterValidator(_root_and_blanks)]
+    disk: Annotated[list[Disk], Field(fail_fast=True, max_length=disks.ENTRIES_MAX)]
     ssh_key: str | None = Field(None, max_length=TEXT_CHARACTERS_MAX)
     user_data: str | None = Field(None, max_length=TEXT_CHARACTERS_MAX)
     placed_on: Name | None = None
     metadata: dict[str, Any] | None = None
     uefi: bool | None = False
     network: Annotated[
-        Any, _only([], reason="fleet has no virtual networks; without this, the guest joins its node's first network")
+        Any, only([], reason="fleet has no virtual networks; without this, the guest joins its node's first network")
     ] = None
-    video: Annotated[Any, _only(DEFAULT_VIDEO, reason="fleet has no graphical console; leave the default")] = None
+    video: Annotated[Any, only(DEFAULT_VIDEO, reason="fleet chooses the video device; leave the default")] = None
     configdrive: Annotated[
-        Any, _only(DEFAULT_CONFIGDRIVE, reason="fleet always gives a guest its cloud-init seed; leave the default")
+        Any, only(DEFAULT_CONFIGDRIVE, NO_CONFIGDRIVE, reason=f"must be {DEFAULT_CONFIGDRIVE} or {NO_CONFIGDRIVE}")
     ] = None
-    secure_boot: Annotated[bool | None, _only(False, reason="fleet has no secure boot")] = False
-    nvram_template: Annotated[Any, _only(reason="fleet has no NVRAM templates")] = None
-    side_channels: Annotated[Any, _only([], reason="fleet has no side channels and no Shaken Fist agent")] = None
+    secure_boot: Annotated[bool | None, only(False, reason="fleet has no secure boot")] = False
+    nvram_template: Annotated[Any, only(reason="fleet has no NVRAM templates")] = None
+    side_channels: Annotated[Any, only([], reason="fleet has no side channels and no Shaken Fist agent")] = None
 
-    def request(self, image: Image | None) -> InstanceRequest:
-        """`image` is the one that the disk names, if it is registered."""
-        if self.uefi and (image is None or image.firmware is not Firmware.UEFI):
-            raise invalid("uefi", "the image decides the firmware; name one that was added with `--firmware uefi`")
-        disk = self.disk[0]
+    def request(self, images: Mapping[str, Image]) -> InstanceRequest:
+        """`images` has the bases of its disks that are registered."""
+        cdroms = disks.cdrom_positions(self.disk, images)
+        disks.require_possible(self.disk, cdroms, images)
+        root, *further = disks.without_cdroms([disk.model_dump() for disk in self.disk], cdroms)
         metadata = dict(self.metadata or {})
         tags = tags_of(metadata.pop("tags", None))
         fields = {
@@ -96,33 +63,46 @@ class CreateBody(StrictModel):
             "namespace": self.namespace,
             "cpus": self.cpus,
             "memory_mb": self.memory,
-            "image": disk.base or "",
-            "data_disks": data_disks_of([sent.model_dump() for sent in self.disk]),
+            "image": root["base"] or "",
+            "data_disks": disks.data_disks_of(further),
+            "cdroms": [self.disk[position].base or "" for position in cdroms],
             "ssh_keys": _keys_in(self.ssh_key or ""),
             "user_data": _decoded(self.user_data or ""),
             "placement": {"node": self.placed_on},
             "tags": tags,
             "metadata": metadata or None,
         }
-        if disk.size is not None:
-            fields["disk_gb"] = disk.size
+        if root["size"] is not None:
+            fields["disk_gb"] = root["size"]
+        hardware = self._virtual_hardware(images.get(root["base"]), has_drives=bool(cdroms))
+        if hardware:
+            fields["virtual_hardware"] = hardware
         try:
             return InstanceRequest.model_validate(fields)
         except ValidationError as error:
-            raise refusal_of([_renamed(problem) for problem in problems_of(error)]) from None
+            raise refusal_of([_renamed(problem, cdroms) for problem in problems_of(error)]) from None
 
-    def record(self) -> dict[str, Any]:
+    def _virtual_hardware(self, image: Image | None, *, has_drives: bool) -> dict[str, Any]:
+        """The client sends `uefi: false` and its default config drive unasked, so neither overrides fleet's choice."""
+        hardware: dict[str, Any] = {}
+        if self.uefi and (image is None or image.firmware is not Firmware.UEFI):
+            hardware["firmware"] = Firmware.UEFI
+        if self.configdrive == NO_CONFIGDRIVE:
+            hardware["seed"] = False
+        elif has_drives and (self.ssh_key or self.user_data):  # an installer may read them
+            hardware["seed"] = True
+        if has_drives:
+            hardware["drives"] = True
+        return hardware
+
+    def record(self, images: Mapping[str, Image]) -> dict[str, Any]:
         """Return what to keep of this body. The instance has the metadata itself, but its tags in another form."""
         return self.model_dump(exclude={"metadata", "disk"}) | {
             "disk": [disk.model_dump(exclude_unset=True) for disk in self.disk],
+            "cdrom_positions": disks.cdrom_positions(self.disk, images),  # an image's name may later mean another
             "metadata": None if self.metadata is None else {},
             "tags": (self.metadata or {}).get("tags"),
         }
-
-
-def data_disks_of(disks: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Translate all disks but the first. Shaken Fist knows a disk only by its position."""
-    return [{"name": f"disk-{position}", "size_gb": disk["size"]} for position, disk in enumerate(disks[1:], 1)]
 
 
 def tags_of(listed: Any) -> dict[str, str]:
@@ -153,6 +133,8 @@ def _decoded(user_data: str) -> str:
         raise invalid("user_data", "must be UTF-8 text in base64; fleet takes no compressed user data") from None
 
 
-def _renamed(problem: Mapping[str, str]) -> dict[str, str]:
+def _renamed(problem: Mapping[str, str], cdroms: Sequence[int]) -> dict[str, str]:
+    root = min(set(range(disks.ENTRIES_MAX)).difference(cdroms))
+    names = FIELD_NAMES | {"disk_gb": f"disk[{root}].size", "image": f"disk[{root}].base"}
     name, bracket, rest = problem["field"].partition("[")
-    return {**problem, "field": FIELD_NAMES.get(name, name) + bracket + rest}
+    return {**problem, "field": names.get(name, name) + bracket + rest}

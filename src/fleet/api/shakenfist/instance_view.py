@@ -5,6 +5,7 @@ The client's Ansible module deletes and recreates an instance that reads differe
 | the instance                                       | reads                                 | `/sf` deletes it |
 |----------------------------------------------------|---------------------------------------|------------------|
 | was created through `/sf`                          | as it was sent, also after moves      | yes              |
+| was created there, then its discs were changed     | as it was sent                        | yes              |
 | was created there, then resized by fleet           | as it was sent, with `present_size`   | no               |
 | was created there, then its disks were changed     | as it was sent, with `present_size`   | no               |
 | was created there, then renamed by fleet           | as it was sent, but with its new name | no               |
@@ -18,10 +19,12 @@ from typing import Any, Final
 from uuid import UUID, uuid5
 
 from fleet.api.instance_schemas import instance_answer
-from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, data_disks_of, tags_of
+from fleet.api.shakenfist.disks import CDROM, Disk, data_disks_of, without_cdroms
+from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, NO_CONFIGDRIVE, tags_of
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.features import Feature
+from fleet.model.image import Firmware
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
 from fleet.model.update import affinity_of
 
@@ -57,11 +60,12 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
     if view.name != sent["name"]:
         return "was renamed since its creation through /sf"
     size = view.sizes.target
-    has_same_disk = sent["disk"][0].get("size") in {None, size.disk_gb}
+    root, *further = without_cdroms(sent["disk"], sent.get("cdrom_positions", ()))  # compat(0.4.0): it lacks the key
+    has_same_disk = root.get("size") in {None, size.disk_gb}
     if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
         return "was resized since its creation through /sf"
     without_pools = {replace(disk, pool=DEFAULT_POOL) for disk in view.data_disks}  # a request to /sf names none
-    if without_pools != set(disks_from_json(data_disks_of(sent["disk"]))):
+    if without_pools != set(disks_from_json(data_disks_of(further))):
         return "has other disks than at its creation through /sf"
     return None
 
@@ -115,23 +119,25 @@ def with_defaults(shown: Mapping[str, Any]) -> dict[str, Any]:
 
 def _as_if_sent(view: InstanceView) -> Sent:
     size = view.sizes.target
+    hardware = view.virtual_hardware
     return {
         "cpus": size.cpus,
         "memory": size.memory_mb,
         "disk": [
             Disk(size=size.disk_gb).model_dump() | {"base": view.image or None},
             *(Disk(size=disk.size_gb).model_dump() for disk in view.data_disks),
+            *(Disk(base=name, type=CDROM).model_dump() for name in view.cdroms if name),
         ],
         "metadata": {},
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
-        "uefi": Feature.UEFI in view.guest.get("features", ()),
+        "uefi": hardware.firmware is Firmware.UEFI or Feature.UEFI in view.guest.get("features", ()),
         "secure_boot": False,
         "nvram_template": None,
         "network": [],
         "video": DEFAULT_VIDEO,
-        "configdrive": DEFAULT_CONFIGDRIVE,
+        "configdrive": DEFAULT_CONFIGDRIVE if hardware.seed else NO_CONFIGDRIVE,
         "side_channels": [],
     }
 

@@ -97,8 +97,10 @@ def pages(ctx: Context, namespace: str | None, state: str | None = None) -> Iter
 @router.post("/instances")
 def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: RetryKeyDep) -> Response:
     namespace = namespaces.target(ctx.database, caller, body.namespace)
-    request = body.request(image_of(ctx, body.disk[0].base or ""))
-    created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record())
+    bases = {disk.base: image_of(ctx, disk.base) for disk in body.disk if disk.base}
+    images = {name: image for name, image in bases.items() if image is not None}
+    request = body.request(images)
+    created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record(images))
     if isinstance(created, Refusal):
         nearest = misspellings.of_refusal(ctx, created.code, [body.placed_on], request.image, is_admin=caller.is_admin)
         return refusal_response(ctx, created, nearest=nearest)

@@ -22,9 +22,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.services.access.authentication import Caller, hashed
 from fleet.services.operations.node import node_queries
+from tests.hypervisor.image_files import qcow2
 from tests.support.api.api_client import ADMIN, client_for
 from tests.support.api.served import METRICS
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.guests.discs import boot_disc
 from tests.support.ledger.fleet_setup import execute
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -130,6 +132,74 @@ def test_further_disks_become_data_disks(api):
     api.ok("DELETE", f"/sf/instances/{uuid}")
 
 
+BLANK = {"size": 8}
+INSTALLER = {"base": "installer", "type": "cdrom"}
+INSTALLED = {"firmware": "bios", "seed": False, "tablet": True, "drives": True}
+CLOUD = {"firmware": None, "seed": True, "tablet": False, "drives": True}
+
+
+@pytest.fixture
+def with_images(api, tmp_path):
+    for name, content in {
+        "installer": boot_disc("installer"),
+        "drivers": boot_disc("drivers"),
+        "disk-image": qcow2(),
+    }.items():
+        (tmp_path / name).write_bytes(content)
+        api.ok("POST", "/images", {"name": name, "path": str(tmp_path / name)})
+
+
+@pytest.mark.usefixtures("with_images")
+@pytest.mark.parametrize(
+    ("fields", "cdroms", "hardware"),
+    [
+        ({"disk": [BLANK, INSTALLER], "configdrive": "openstack-disk"}, ["installer"], INSTALLED),
+        ({"disk": [DISK | {"base": "installer"}, BLANK]}, ["installer"], INSTALLED),
+        ({"disk": [BLANK, INSTALLER], "uefi": True}, ["installer"], INSTALLED | {"firmware": "uefi"}),
+        ({"disk": [BLANK, INSTALLER], "user_data": USER_DATA}, ["installer"], INSTALLED | {"seed": True}),
+        ({"disk": [DISK | BLANK, INSTALLER | {"bus": "sata"}, {"base": "drivers"}]}, ["installer", "drivers"], CLOUD),
+        ({"disk": [DISK | BLANK, {"type": "cdrom"}, INSTALLER]}, ["", "installer"], CLOUD),
+        ({"disk": [DISK | BLANK, {"type": "cdrom"}], "configdrive": "none"}, [], CLOUD | {"seed": False}),
+    ],
+    ids=["typed", "by content", "uefi", "user data", "two discs", "second drive", "empty drive"],
+)
+def test_cdroms_become_discs_and_read_back_as_sent(api, fields, cdroms, hardware):
+    disks = [*fields["disk"], {"size": 3}]
+    uuid = api.create(**fields | {"disk": disks})["uuid"]
+
+    native = api.ok("GET", f"/instances/{uuid}")
+
+    assert (native["cdroms"], native["virtual_hardware"], native["disk_gb"]) == (cdroms, hardware, 8)
+    assert [(disk["name"], disk["size_gb"]) for disk in native["data_disks"]] == [("disk-1", 3)]
+    assert [listed["disk_spec"] for listed in api.ok("GET", "/sf/instances")] == [disks]
+    api.ok("DELETE", f"/sf/instances/{uuid}")
+
+
+@pytest.mark.usefixtures("with_images")
+def test_cdrom_that_fleet_cannot_attach_is_refused_with_the_cause(api):
+    refusals = [
+        ([INSTALLER], "disk: an instance of fleet needs a disk beside its CD-ROM"),
+        ([BLANK, *[INSTALLER] * 3], "disk: an instance of fleet has 2 drives"),
+        ([INSTALLER, DISK], "disk: fleet would boot 'debian:12' before the CD-ROM"),
+        ([BLANK, INSTALLER | {"bus": "usb"}], "disk[1].bus: fleet attaches this CD-ROM only with sata"),
+        ([BLANK, INSTALLER | {"base": "disk-image"}], "disk[1].base: a CD-ROM needs an ISO"),
+        ([INSTALLER, {}], "disk[1].size: "),
+    ]
+    for disks, message in refusals:
+        assert api.refused(400, "POST", "/sf/instances", SMALL | {"disk": disks}).startswith(message)
+    assert api.ok("GET", "/sf/instances") == []
+
+
+@pytest.mark.usefixtures("with_images")
+def test_instance_of_fleet_shows_its_discs_as_cdroms(api):
+    api.ok("POST", "/instances", NATIVE | {"cdroms": ["installer"], "virtual_hardware": {"firmware": "uefi"}})
+
+    shown = api.ok("GET", "/sf/instances/native")
+
+    assert shown["disk_spec"] == [DISK | {"base": None}, INSTALLER | {"size": None, "bus": None}]
+    assert (shown["configdrive"], shown["uefi"]) == ("none", True)
+
+
 def test_instance_reads_back_as_it_was_sent(api):
     metadata = {"tags": ["web", " tier = db", "web"], "affinity": {"db": 10}, "owner": {"team": None}}
     sent = {"ssh_key": f"# both\n{KEY} a\n\n{KEY}  b\n", "user_data": USER_DATA, "metadata": metadata}
@@ -189,12 +259,11 @@ UNSUPPORTED = [
     ({"disk": [{"size": 1}] * 10}, "disk: an instance of fleet has 1 to 9 disks, not 10"),
     ({"disk": []}, "disk: an instance of fleet has 1 to 9 disks, not 0"),
     ({"disk": [DISK | {"base": "sf://label/x"}]}, "disk[0].base: fleet has no artifacts"),
-    ({"disk": [DISK | {"type": "cdrom"}]}, "disk[0].type: fleet attaches no CD-ROM"),
+    ({"disk": [DISK | {"type": "floppy"}]}, "disk[0].type: must be disk or cdrom"),
     ({"disk": [DISK | {"bus": "ide"}]}, "disk[0].bus: "),
     ({"disk": [DISK | {"size": -1}]}, "disk[0].size: -1 is below 0"),
-    ({"video": {"model": "qxl", "memory": 65536}}, "video: fleet has no graphical console"),
-    ({"configdrive": "none"}, "configdrive: "),
-    ({"uefi": True}, "uefi: the image decides the firmware"),
+    ({"video": {"model": "qxl", "memory": 65536}}, "video: fleet chooses the video device"),
+    ({"configdrive": "openstack-cdrom"}, "configdrive: must be openstack-disk or none"),
     ({"secure_boot": True}, "secure_boot: "),
     ({"nvram_template": "x"}, "nvram_template: "),
     ({"side_channels": ["sf-agent"]}, "side_channels: "),
