@@ -23,7 +23,7 @@ def test_create_form_has_every_option_of_the_command_line(served: Served, page: 
     page.sign_in("system", served.admin_key)
     page.visit("create")
 
-    names = page.run("$$('main [name]').map((input) => input.name.replace('placement.', ''))")
+    names = page.run("$$('main [name]').map((input) => input.name.replace(/^\\w+\\.|\\[.*/, ''))")
 
     options.remove("network")
     fields = {API_NAMES.get(option, option) for option in options}

@@ -3,6 +3,7 @@
 import { Problem, idempotentPost, may, request } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { transfer } from "../lib/files.js";
+import { blankDiskFor, isDisc } from "../lib/images.js";
 import { go } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
 import { DIGEST, DISK, FILE, LONG_TEXT } from "../lib/types.js";
@@ -11,13 +12,14 @@ import { transferStep } from "../ui/transfer.js";
 import { button, notice } from "../ui/widgets.js";
 
 const IMPORT_MS = 6 * 3_600_000; // The API answers when it has read the whole file.
+const INSTALLER_MEMORY_MB = 2048; // A live system runs from memory.
 const NAME = { name: "name", label: "Name", required: true };
 const OPTIONS = [
   { name: "arch", label: "Architecture", placeholder: "detected", suggest: ["amd64", "arm64"] },
   { name: "firmware", label: "Firmware", placeholder: "detected", suggest: ["bios", "uefi"] },
   { name: "min_disk_gb", label: "Minimum disk", type: DISK, placeholder: "the image's size" },
 ];
-const FORMATS = "A disk in qcow2 or raw format, or a Linux kernel.";
+const FORMATS = "A disk in qcow2 or raw format, an ISO, or a Linux kernel.";
 const INITRD_HINT = "Only for a kernel.";
 
 /** An addition can end long after its dialog was closed, and must not take the user away from other work. */
@@ -90,19 +92,26 @@ export const addImageButtons = () =>
     button("Add by URL", () => openAction(byUrl()), "primary"),
   ];
 
-export function imageActions({ name, min_disk_gb: disk }) {
+export function imageActions(image) {
+  const { name } = image;
+  const linked = isDisc(image)
+    ? { cdrom: name, disk_gb: blankDiskFor(image), memory_mb: INSTALLER_MEMORY_MB }
+    : { image: name, disk_gb: image.min_disk_gb };
+  const effect = isDisc(image)
+    ? "No guest can get this disc any more. It cannot be removed while it is in a drive."
+    : "No new instance can use this image. Its files stay while an instance needs them.";
   const removal = {
     title: `Remove ${name}`,
     confirm: "Remove",
     danger: true,
-    preview: () => notice("warn", "No new instance can use this image. Its files stay while an instance needs them."),
+    preview: () => notice("warn", effect),
     async run(_, { signal }) {
       await request("DELETE", `/images/${name}`);
       if (!signal.aborted) go("images");
     },
   };
   return [
-    may("POST /instances") && button("Create instance", () => go("create", { image: name, disk_gb: disk }), "primary"),
+    may("POST /instances") && button("Create instance", () => go("create", linked), "primary"),
     may("DELETE /images/{name}") && button("Remove", () => openAction(removal), "danger"),
   ];
 }

@@ -3,6 +3,7 @@
 import { idempotentPost, may, post, queryString, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, duration, heading, size } from "../lib/format.js";
+import { bootImageNames } from "../lib/images.js";
 import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY, SSH_KEYS } from "../lib/types.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
@@ -44,7 +45,7 @@ const reboot = ({ node, panicked }) => ({
 const rescue = ({ image, pool }) => ({
   intro: "The guest boots from a temporary disk, and gets its own disks beside it. A stop ends the rescue.",
   fields: [
-    { name: "image", label: "Image", suggest: "/images", value: image, required: true },
+    { name: "image", label: "Image", suggest: bootImageNames, value: image, required: true },
     { name: "ssh_keys", label: "SSH keys", type: SSH_KEYS, hint: "One public key per line. Default: the instance's." },
   ],
   preview: () => el("p", `The temporary disk is charged in the pool ${pool} until the rescue ends.`),

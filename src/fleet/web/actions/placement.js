@@ -64,13 +64,13 @@ export function remedies({ remedies: found, make_room: room }, form) {
 }
 
 /** A request without an image is valid, but its preview must not look ready. */
-export const hasNothingToBoot = ({ instance, image, snapshot, external }) =>
-  !(instance || image || snapshot || external);
+export const hasNothingToBoot = ({ instance, image, snapshot, cdroms, external }) =>
+  !(instance || image || snapshot || cdroms || external);
 export const imageReminder = () =>
   notice(
     "warn",
     el("p", el("b", "Choose an image.")),
-    "There is room, but a guest without an image or a snapshot has nothing to boot.",
+    "There is room, but a guest without an image, a snapshot or a disc has nothing to boot.",
   );
 
 export async function previewPlacement(body, form) {

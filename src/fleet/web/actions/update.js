@@ -10,6 +10,7 @@ import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
 import { scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
+import { changeableHardwareFields, changedHardware } from "./virtual-hardware.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -24,6 +25,8 @@ const LABELS = {
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
   snapshot_policy: "use of the snapshot policy",
+  "virtual_hardware.tablet": "tablet",
+  "virtual_hardware.drives": "drives",
 };
 
 /** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
@@ -77,6 +80,7 @@ export function update(instance) {
     request("PATCH", `/instances/${instance.uuid}`, {
       ...changes(before, body),
       ...(setsRates && changedRates(instance, body)),
+      virtual_hardware: changedHardware(instance, body),
       ...more,
     });
   return {
@@ -98,6 +102,7 @@ export function update(instance) {
       ...(maySchedule ? scheduleFields(before) : []),
       !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
       ...(setsRates ? rateFields(instance) : []),
+      ...changeableHardwareFields(instance),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
       !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
       { name: "force", label: "Force it if it breaks a constraint", type: FLAG },

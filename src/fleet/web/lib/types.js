@@ -32,6 +32,7 @@ function json(text) {
 
 export const TEXT = { parse: String, show: String };
 export const CHOICE = { ...TEXT, select: true };
+export const YES_OR_NO = { select: true, parse: (text) => text === "yes", show: (isOn) => (isOn ? "yes" : "no") };
 export const LONG_TEXT = { ...TEXT, wide: true };
 export const DIGEST = { ...LONG_TEXT, parse: (text) => text.toLowerCase() };
 export const FILE = { input: "file", wide: true };

@@ -22,6 +22,7 @@ const inPool = phrase(" in the pool ");
 const fromSize = phrase(" from ", disk);
 const toSize = phrase(" to ", disk);
 const dataLost = phrase(". Data lost: ");
+const ofDrive = (drive) => (drive ? `drive ${drive}` : "a drive");
 const ofOther = phrase(", which was taken of ");
 
 const OPERATIONS = {
@@ -32,6 +33,7 @@ const OPERATIONS = {
   resize_disk: "resize of a disk",
   remove_disk: "removal of a disk",
   move_disk: "move of a disk",
+  change_disc: "change of a disc",
   repair_disks: "repair of the disks",
   revive: "revival",
   end_rescue: "end of the rescue",
@@ -135,6 +137,15 @@ export const INSTANCES = {
     `The guest was made anew${phrase(" on ")(node)}${phrase(", from the snapshot ")(name)}`,
   "old disk kept after an evacuation": ({ path }) =>
     `The disk from before the evacuation was kept${phrase(" at ")(path)}, and fleet will not delete it`,
+
+  "disc change requested": ({ drive, image }) =>
+    image ? `The disc ${image} is to go into ${ofDrive(drive)}` : `The disc in ${ofDrive(drive)} is to be ejected`,
+  "disc inserted": ({ drive, image }) => `The disc${named(image)} was inserted into ${ofDrive(drive)}`,
+  "disc inserted for the next start": ({ drive, image }) =>
+    `At its next start, the guest gets drives, with the disc${named(image)} in ${ofDrive(drive)}`,
+  "disc ejected": ({ drive }) => `The disc in ${ofDrive(drive)} was ejected`,
+  "disc is missing, so its drive is empty": ({ drive, image, error }) =>
+    `The node could not get the disc${named(image)}, so ${ofDrive(drive)} is empty${because(error)}`,
 
   "instance resize requested": ({ target, migrates }) =>
     `A resize${to(sizeOf(target))} was requested${migrates ? ", which needs a move to another node" : ""}`,

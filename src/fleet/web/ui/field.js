@@ -12,12 +12,16 @@ let count = 0;
 
 async function namesOf(source) {
   if (Array.isArray(source)) return source;
+  if (source instanceof Function) return source();
   const { items } = await get(source, { limit: SUGGESTIONS_MAX });
   return items.map((item) => item.name);
 }
 
 export class Field {
-  /** `name` is the value's path in the request. `suggest` is a list of values, or the API path of named things. */
+  /**
+   * `name` is the value's path in the request. `suggest` is a list of values, a function that loads them, or the API
+   * path of named things.
+   */
   constructor({ name, label, type = TEXT, hint, placeholder, required, suggest, value }) {
     const id = `field-${++count}`;
     const typing = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
@@ -47,7 +51,7 @@ export class Field {
   }
 
   write(value) {
-    if (this.type.select && value) this.#offer([value]);
+    if (this.type.select && value) this.#offer([this.type.show(value)]);
     if (this.isFlag) this.input.checked = value;
     else this.input.value = value === undefined ? "" : this.type.show(value);
     this.input.dispatchEvent(new Event("written"));

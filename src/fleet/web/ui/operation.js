@@ -17,7 +17,6 @@ const STEPS = new Map([
   ["settle", "finishing on the destination"],
   ["receive", "receiving the disks"],
   ["replace", "replacing the disks"],
-  ["change", "changing the disk"],
 ]);
 
 /** For work, "running" would look like the state of an instance. */
@@ -26,10 +25,17 @@ export const workBadge = (state) => badge(state === "running" ? "in progress" : 
 // compat(0.3.0): during an upgrade, its API may answer without `requested_kind`.
 const kindOf = (operation) => operation.requested_kind ?? operation.kind;
 
+const medium = ({ kind }) => (kind === "change_disc" ? "disc" : "disk");
+
+function stepText(operation) {
+  const step = operation.step?.split(":")[0];
+  return step === "change" ? `changing the ${medium(operation)}` : STEPS.get(step);
+}
+
 function status(operation) {
-  const { state, progress, step, attempts, error, finished_at: finished } = operation;
+  const { state, progress, attempts, error, finished_at: finished } = operation;
   const notes = [
-    progress || (state === "pending" ? "waiting for the node" : STEPS.get(step?.split(":")[0])),
+    progress || (state === "pending" ? "waiting for the node" : stepText(operation)),
     attempts > 1 && `attempt ${attempts} of ${operation.attempts_max}`,
     operation.cancel_requested_at && "cancelling",
     operation.max_pause_seconds && "finishing at full speed",
@@ -90,7 +96,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
 function progress(operation, { inDialog = true, kind = kindOf(operation) }) {
   const { state, node, error } = operation;
   if (state === "done" && operation.step === "next_start")
-    return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
+    return notice("warn", `The running guest gets the ${medium(operation)} when fleet next starts or reboots it.`);
   if (state === "done" && operation.power_cut) return notice("warn", operation.warnings.map(sentence).join(" "));
   const warnings = operation.warnings.map((warning) => ` ${sentence(warning)}`);
   if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".", ...warnings);

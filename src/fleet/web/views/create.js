@@ -6,10 +6,12 @@ import { previewPlacement, remedies } from "../actions/placement.js";
 import { rateFields } from "../actions/rates.js";
 import { scheduleFields } from "../actions/schedule.js";
 import { shutdownField } from "../actions/shutdown.js";
+import { discField, virtualHardwareFields, withDiscList } from "../actions/virtual-hardware.js";
 import { FIXED_ADDRESSES, LIST_KEYS, withFixedNetworks } from "../lib/addresses.js";
 import { get, idempotentPost, session } from "../lib/api.js";
 import { DATA_DISKS } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
+import { blankDiskFor, bootImageNames } from "../lib/images.js";
 import { route } from "../lib/route.js";
 import {
   AMOUNTS,
@@ -44,7 +46,14 @@ function poolNames() {
 const fieldGroups = (admin, linked) => ({
   Instance: [
     { name: "name", label: "Name", required: true },
-    { name: "image", label: "Image", type: CHOICE, placeholder: "Choose…", suggest: "/images", value: linked.image },
+    {
+      name: "image",
+      label: "Image",
+      type: CHOICE,
+      placeholder: "Choose…",
+      suggest: bootImageNames,
+      value: linked.image,
+    },
     {
       name: "snapshot",
       label: "Snapshot",
@@ -52,6 +61,7 @@ const fieldGroups = (admin, linked) => ({
       suggest: "/snapshots",
       value: linked.snapshot,
     },
+    discField({ name: "cdroms[0]", label: "Disc", hint: "Without an image, the disk is blank.", value: linked.cdrom }),
     { name: "cpus", label: "vCPUs", type: INTEGER, value: Number(linked.cpus) || 1, required: true },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: Number(linked.memory_mb) || 1024, required: true },
     { name: "disk_gb", label: "Disk", type: DISK, value: Number(linked.disk_gb) || 1 },
@@ -84,6 +94,7 @@ const fieldGroups = (admin, linked) => ({
       hint: ["One disk per line, at most eight. snapshot=no leaves one out of snapshots. ", poolNames()],
     },
   ],
+  "Discs and firmware": virtualHardwareFields(),
   "Cloud-init": [
     { name: "user_data", label: "User data", type: DOCUMENT, placeholder: "#cloud-config", hint: "At most 64 KiB." },
   ],
@@ -151,23 +162,27 @@ const fieldGroups = (admin, linked) => ({
   ],
 });
 
-/** Until the user types a size, the disk is the smallest that holds the chosen image or snapshot. */
+/** Until the user types a size, the disk follows the chosen image, snapshot or disc. */
 function followSource(form) {
   const disk = form.field("disk_gb");
   let isTyped = false;
   disk.input.addEventListener("input", () => (isTyped = true));
-  const follow = (field, list, amount) =>
+  const follow = (field, list, sizeFor, applies = () => true) =>
     field.input.addEventListener("change", async () => {
       const name = field.read();
       // The preview reports a name that does not exist.
       const source = name && (await get(`${list}/${encodeURIComponent(name)}`).catch(() => null));
-      if (!source || isTyped || name !== field.read()) return;
-      disk.write(Math.max(1, source[amount]));
+      if (!source || isTyped || name !== field.read() || !applies()) return;
+      disk.write(Math.max(1, sizeFor(source)));
       form.update();
     });
-  follow(form.field("image"), "/images", "min_disk_gb");
-  follow(form.field("snapshot"), "/snapshots", "disk_gb");
+  follow(form.field("image"), "/images", (image) => image.min_disk_gb);
+  follow(form.field("snapshot"), "/snapshots", (snapshot) => snapshot.disk_gb);
+  const isBlank = () => !form.field("image").read() && !form.field("snapshot").read();
+  follow(form.field("cdroms[0]"), "/images", blankDiskFor, isBlank);
 }
+
+const requestOf = (typed) => withFixedNetworks(withDiscList(typed));
 
 export function createView() {
   const groups = fieldGroups(session.admin, route().query);
@@ -176,12 +191,12 @@ export function createView() {
     fields: Object.values(groups).flat(),
     confirm: "Create",
     preview(typed) {
-      const body = withFixedNetworks(typed);
+      const body = requestOf(typed);
       return isGroup(body) ? previewGroup(body) : previewPlacement(body, form);
     },
     refused: remedies,
     async run(typed) {
-      const body = withFixedNetworks(typed);
+      const body = requestOf(typed);
       if (isGroup(body)) return createGroup(send, body, form);
       const answer = await send("/instances", body);
       if (form.element.isConnected) goToCreated(answer);

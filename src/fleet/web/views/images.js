@@ -8,6 +8,8 @@ import { live } from "../lib/live.js";
 import { pagedList } from "../ui/list.js";
 import { badge, copyable, facts, link, notice, pageHeader, section, table, when } from "../ui/widgets.js";
 
+const FILE_TITLES = { kernel: "Kernel", iso: "Disc" };
+
 const copyBadge = (image) => !image.has_copy && badge("no copy", "warn");
 const minimumDisk = (image) => image.min_disk_gb > 0 && amount(image.min_disk_gb, "disk_gb");
 
@@ -57,7 +59,7 @@ export const imageView = (name) =>
         pageHeader(image.name, copyBadge(image), imageActions(image)),
         !image.has_copy && missingCopyNotice(image),
         section("Details", el("div.card", details(image))),
-        section(image.format === "kernel" ? "Kernel" : "Disk", fileCard(image.size_bytes, image.sha256, image.url)),
+        section(FILE_TITLES[image.format] ?? "Disk", fileCard(image.size_bytes, image.sha256, image.url)),
         image.initrd_sha256 &&
           section("Initramfs", fileCard(image.initrd_size_bytes, image.initrd_sha256, image.initrd_url)),
       ];

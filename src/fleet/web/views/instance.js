@@ -29,6 +29,7 @@ import {
   when,
 } from "../ui/widgets.js";
 import { instanceDisks } from "./disks.js";
+import { instanceDrives } from "./drives.js";
 import { tagLinks } from "./instances.js";
 import { screenSection } from "./screen.js";
 import { instanceSnapshots } from "./snapshots.js";
@@ -75,6 +76,9 @@ const details = (instance) =>
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     ...(instance.hardware && heldHardware(instance.hardware)),
     Image: instance.image && link(instance.image, `images/${encodeURIComponent(instance.image)}`),
+    Firmware: instance.virtual_hardware?.firmware?.toUpperCase(),
+    Pointer: instance.virtual_hardware?.tablet && "a tablet",
+    "Cloud-init seed": instance.virtual_hardware?.seed === false && "none",
     "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
     Snapshots: schedule(instance),
     Networks: instance.networks.join(", "),
@@ -125,6 +129,7 @@ export const instanceView = (id) =>
       hasConsole && instance.node && instanceLoad(instance),
       section("Details", el("div.card.two-columns", details(instance))),
       instanceDisks(instance),
+      instanceDrives(instance),
       instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),
       section("Decision", placementCard(instance), all("decisions")),

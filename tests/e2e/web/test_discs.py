@@ -1,0 +1,80 @@
+"""From the page of an ISO to its ejection, on a simulated node."""
+
+import pytest
+
+from fleet.client import Client
+from tests.support.guests.discs import boot_disc
+from tests.support.programs.browser import open_page
+from tests.support.programs.preset_plane import NO_CACHE, preset_plane
+
+pytestmark = pytest.mark.system
+
+NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
+
+
+@pytest.fixture
+def plane(tmp_path, redis_url):
+    with preset_plane(tmp_path / "var", NO_CACHE, simulated=[NODE], redis_url=redis_url) as running:
+        yield running
+
+
+@pytest.fixture
+def client(plane):
+    with Client.from_env(environ={"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}) as admin:
+        yield admin
+
+
+@pytest.fixture
+def page(plane, tmp_path):
+    (tmp_path / "browser").mkdir()
+    with open_page(plane.url, tmp_path / "browser") as opened:
+        opened.sign_in("system", (plane.state / "admin.key").read_text().strip())
+        yield opened
+
+
+def confirm(page, button, outcome, drive_buttons):
+    """Return at the top of the page, once it offers these actions for the drives."""
+    page.activate(button)
+    page.sees(outcome)
+    page.activate("Close")
+    offered = "$$('main button:not([aria-disabled])').map((button) => button.innerText)"
+    page.wait_for(f"!$('dialog') && {offered}.filter((text) => /disc|Eject/.test(text)).join() === '{drive_buttons}'")
+    page.run("$('main').focus()")
+
+
+def test_installation_from_an_iso(page, client, tmp_path):
+    (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
+    client.images.add("installer", str(tmp_path / "installer.iso"))
+    page.visit("images/installer")
+
+    page.activate("Create instance")
+    page.fill("Name", "box")
+    page.activate("Discs and firmware")
+    page.choose("Firmware", "uefi")
+    page.sees("It fits.")
+    assert page.texts("[name=image] option") == ["None is available"]
+    page.activate("Create")
+    page.sees("The guest was created")
+    box = client.instances.get("box")
+    assert (box.cdroms, box.disk_gb) == (["installer"], 20)
+    assert box.virtual_hardware == {"firmware": "uefi", "seed": False, "tablet": True, "drives": True}
+    assert page.fits()
+
+    client.instances.stop(box).wait()
+    page.sees("Start from disc")
+    page.activate("Start from disc")
+    confirm(page, "Start", "The start is done", "Change disc,Eject,Insert disc")
+
+    page.activate("Insert disc")
+    page.choose("Disc", "installer")
+    confirm(page, "Insert", "The insertion is done", "Change disc,Eject,Change disc,Eject")
+    page.activate("Eject")
+    confirm(page, "Eject", "The ejection is done", "Insert disc,Change disc,Eject")
+    assert client.instances.get(box).cdroms == ["", "installer"]
+
+    page.activate("Update")
+    page.toggle("Tablet")
+    page.sees("This changes its tablet.")
+    page.activate("Update")
+    page.wait_for("!$('main').textContent.includes('a tablet')")
+    assert client.instances.get(box).virtual_hardware["tablet"] is False
