@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.arch_names import arch_within, unsupported_arch_within
-from fleet.client.errors import ApiError, InvalidArgument, reason
+from fleet.client.errors import ApiError, InvalidArgument, NotFound, reason
 from fleet.client.file_body import FileBody
-from fleet.client.records import Image
+from fleet.client.records import Image, Instance
 from fleet.client.routes import segment, without_none
 from fleet.client.session import Session, StrPath
 from fleet.client.waiting import DISK_WAIT_SECONDS
@@ -86,6 +86,18 @@ class Images:
     def delete(self, name: str) -> None:
         """Free its name at once. Its files stay as long as instances use them. An ISO in a drive is refused."""
         self._session.request("DELETE", f"/images/{segment(name)}")
+
+    def firmware_of(self, instance: Instance) -> str | None:
+        """Return the firmware that the instance boots with. None: its image would tell, but is gone."""
+        chosen: str | None = instance.virtual_hardware.get("firmware")
+        if chosen or not instance.image:
+            return chosen
+        try:
+            image = self.get(instance.image)
+        except NotFound:
+            return None
+        is_successor = image.created_at > instance.created_at  # it has only taken the name
+        return None if is_successor else image.firmware
 
     def list(self) -> list[Image]:
         return [Image.of(document) for document in self._session.iterate("/images")]

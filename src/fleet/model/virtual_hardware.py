@@ -1,6 +1,7 @@
 """The devices of a guest that its owner chooses. The request, the domain and each snapshot hold this one record."""
 
 from collections.abc import Mapping, Sequence
+from itertools import zip_longest
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field
@@ -63,6 +64,12 @@ def with_disc(cdroms: Sequence[str], drive: int, name: str) -> list[str]:
     names = [*cdroms, *[""] * DRIVE_COUNT][:DRIVE_COUNT]
     names[drive - 1] = name
     return without_empty_end(names)
+
+
+def changed_drives(present: Sequence[str], wanted: Sequence[str]) -> dict[int, str]:
+    """Return the wanted name of each drive that has another disc. Drives count from 1."""
+    pairs = zip_longest(present, wanted, fillvalue="")
+    return {drive: new for drive, (old, new) in enumerate(pairs, 1) if old != new}
 
 
 def has_blank_disk(request: StoredRequest) -> bool:

@@ -14,7 +14,7 @@ from tf.utils import Diagnostics
 
 from fleet.client import Client, Image, Instance, Node, NotFound
 from fleet.model.arch import parse_arch
-from fleet.model.image import Firmware
+from fleet.model.image import Firmware, ImageFormat
 from fleet.model.input_errors import invalid, shown
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.spelling import did_you_mean, suggestion
@@ -29,7 +29,7 @@ SUGGESTED_FROM_MAX: Final = 500
 INSTANCE: Final[Mapping[str, TfType]] = {
     **dict.fromkeys(("id", "name", "namespace", "state", "node", "image", "arch", "region", "pool"), TEXT),
     **dict.fromkeys(("cpus", "memory_mb", "disk_gb", "gpus"), NUMBER),
-    **dict.fromkeys(("networks", "addresses", "mac_addresses"), TEXTS),
+    **dict.fromkeys(("networks", "addresses", "mac_addresses", "cdroms"), TEXTS),
     **dict.fromkeys(("tags", "ports"), TEXT_MAP),
     "data_disks": Map(data_disks.RECORD),
     "custom_resources": NUMBER_MAP,
@@ -155,11 +155,12 @@ class ImagesSource(FleetDataSource):
         _filter("name_prefix", TEXT, "Only those whose name starts with this"),
         _filter("arch", TEXT, "amd64 or arm64"),
         _filter("firmware", TEXT, "bios or uefi"),
+        _filter("format", TEXT, "qcow2, raw, iso or kernel"),
         *_list_outputs("images", IMAGE),
     )
 
     def find(self, client: Client, given: State) -> State:
-        wanted = _wanted_values(given, {"firmware": list(Firmware)})
+        wanted = _wanted_values(given, {"firmware": list(Firmware), "format": list(ImageFormat)})
         images = [
             _of_image(image) for image in client.images.list() if image.name.startswith(given.get("name_prefix", ""))
         ]

@@ -9,13 +9,14 @@ from tf.types import Unknown
 from fleet.client import Conflict, Image, NotFound
 from fleet.client.images import file_sha256, is_url
 from fleet.model.arch import parse_arch
-from fleet.model.image import Firmware
+from fleet.model.image import Firmware, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.terraform.attributes import NUMBER, TEXT, Argument, Change, State, is_known, output
-from fleet.terraform.problems import exists_already, reporting, warn
+from fleet.terraform.problems import Problem, exists_already, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
 
 DIGEST_OF: Final = {"source": "sha256", "initrd": "initrd_sha256"}
+EJECT_FIRST: Final = "An apply destroys before it updates. Take the disc out of cdroms in an apply of its own."
 NO_COPY: Final = "the service has no copy of the image, because its disk is full or the download is slow"
 
 
@@ -23,7 +24,7 @@ class ImageResource(FleetResource):
     NAME = "image"
     ARGUMENTS = (
         Argument("name", TEXT, Change.REPLACES, "The name by which instances use it"),
-        Argument("source", TEXT, Change.REPLACES, "The local file or the URL of a disk, or of a Linux kernel"),
+        Argument("source", TEXT, Change.REPLACES, "The local file or the URL of a disk, an ISO or a Linux kernel"),
         Argument("sha256", TEXT, Change.REPLACES, "The digest that `source` must have", Unknown, str.lower),
         Argument("sha512", TEXT, Change.REPLACES, "Like `sha256`, but fleet does not store it", "", str.lower),
         Argument("initrd", TEXT, Change.REPLACES, "The local file or the URL of a kernel's initramfs", ""),
@@ -33,7 +34,7 @@ class ImageResource(FleetResource):
     )
     OUTPUTS = (
         output("id", TEXT, "The name"),
-        output("format", TEXT, "qcow2, raw or kernel"),
+        output("format", TEXT, "qcow2, raw, iso or kernel"),
         output("size_bytes", NUMBER, "The size of `source`"),
         output("initrd_sha256", TEXT, "The digest of `initrd`"),
     )
@@ -108,8 +109,15 @@ class ImageResource(FleetResource):
 
     @reporting
     def delete(self, ctx: DeleteContext, current: State) -> None:
-        if self._find(current["id"]):
-            self.connection.client.images.delete(current["id"])
+        image = self._find(current["id"])
+        if image is None:
+            return
+        try:
+            self.connection.client.images.delete(image.name)
+        except Conflict as refusal:
+            if image.format != ImageFormat.ISO:
+                raise
+            raise Problem(refusal.message, EJECT_FIRST) from None
 
     @reporting
     def import_(self, ctx: ImportContext, id: str) -> State:  # noqa: A002 - the name in `tf`

@@ -26,8 +26,9 @@ from fleet.model.disks import ROOT
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
+from fleet.model.virtual_hardware import changed_drives
 from fleet.names import SYSTEM
-from fleet.terraform import data_disks, instance_arguments, interfaces, protection
+from fleet.terraform import data_disks, instance_arguments, interfaces, protection, virtual_hardware
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output, without_nulls
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
 from fleet.terraform.problems import Problem, exists_already, program, report, reporting, warn
@@ -109,6 +110,7 @@ class InstanceResource(FleetResource):
         data_disks.require_possible(prior, plan.state)
         self._plan_networks(prior, plan)
         _plan_addresses(prior, plan)
+        virtual_hardware.plan_drives(prior, config, plan.state)
         if lost := data_disks.describe(data_disks.removed(prior, plan.state)):
             summary = f"instance {prior['name']} loses all data on {lost}"
             plan.warnings[summary] = "The apply deletes each disk that data_disks does not name. That cannot be undone."
@@ -130,10 +132,18 @@ class InstanceResource(FleetResource):
         if argument.name == "data_disks" and _are_known(prior["data_disks"], config["data_disks"]):
             present = data_disks.disks_of(prior["data_disks"])
             return data_disks.wanted_disks(config["data_disks"], present) != present
+        if argument.name == "arch" and config["arch"] is None and not prior["image"] and prior["drives"]:
+            return False  # an import has read it, and it came from the first disc
         is_changed = super().is_changed(argument, prior, config)
+        if is_changed and argument.name == "firmware" and not prior["firmware"]:
+            return not self._boots_with(prior, config["firmware"])
         if is_changed and argument.name == "networks" and without_nulls(argument.wanted(config)) == []:
             return not self._is_on(prior, [])
         return is_changed
+
+    def _boots_with(self, prior: State, firmware: Any) -> bool:
+        instance = self._find(prior) if self.connection.is_open and is_known(firmware) else None
+        return instance is not None and self.connection.client.images.firmware_of(instance) == firmware
 
     def _plan_networks(self, prior: State, plan: Plan) -> None:
         """A network's other name is an update too: this apply may create that name, and its plan must stay the same."""
@@ -262,6 +272,7 @@ class InstanceResource(FleetResource):
         instance = self._resize(diagnostics, instance, larger, more)
         if planned["data_disks"] != current["data_disks"]:
             instance = self._provide_disks(diagnostics, instance, planned)
+        instance = self._change_devices(diagnostics, instance, current, planned)
         if amounts and instance.pending_resize:
             summary = f"instance {instance.name} gets all of its new size at its next start"
             diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
@@ -309,6 +320,21 @@ class InstanceResource(FleetResource):
                 summary = f"instance {instance.name} gets the disk {name} at its next start"
                 diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
         return instance
+
+    def _change_devices(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
+        """The discs go first, because only empty drives can be taken away."""
+        instances = self.connection.client.instances
+        if planned["cdroms"] != current["cdroms"]:
+            wanted = virtual_hardware.discs_of(planned["cdroms"])
+            for drive, name in changed_drives(instance.cdroms, wanted).items():
+                if name:
+                    accepted = instances.insert_cdrom(instance, name, drive=drive)
+                else:
+                    accepted = instances.eject_cdrom(instance, drive=drive)
+                warn(diagnostics, accepted.warnings)
+                instance = self._wait_and_warn(diagnostics, accepted)
+        changes = virtual_hardware.changes(virtual_hardware.actual(instance.raw), current, planned)
+        return self._change(diagnostics, instance, {"virtual_hardware": changes} if changes else {})
 
     def _move_to_pin(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
         """A named destination overrides all rules. A break is only a warning: its neighbours may be about to move."""

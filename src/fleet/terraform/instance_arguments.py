@@ -24,7 +24,7 @@ from fleet.model.rules import parse_rules, trim_tags
 from fleet.model.sizes import Size
 from fleet.model.ssh_key import key_entries, parse_ssh_key
 from fleet.model.update import InstanceUpdate
-from fleet.terraform import data_disks, interfaces
+from fleet.terraform import data_disks, interfaces, virtual_hardware
 from fleet.terraform.attributes import (
     BOOLEAN,
     NUMBER,
@@ -51,6 +51,7 @@ REQUESTED: Final = {*InstanceRequest.model_fields, *PLACEMENT_FIELDS}
 UPDATED: Final = {*InstanceUpdate.model_fields, *PLACEMENT_FIELDS}  # any other change in place is an operation
 NOT_OFFERED: Final = ("external", "make_room", "unique_name")
 CHECKED_AGAINST_OTHERS: Final = (
+    "cdroms",
     "fixed_addresses",
     "gpu_profile",
     "huge_pages_mb",
@@ -146,6 +147,7 @@ _LISTED: Final = (
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
     Argument("networks", TEXTS, Change.IN_PLACE, "Default: the node's first; changes while stopped", [], without_nulls),
     FIXED_ADDRESSES,
+    *virtual_hardware.ARGUMENTS,
     Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys; an entry may hold a file with several", [], _keys),
     # With the default "", Terraform would show a warning about a sensitive value at each create.
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
@@ -184,6 +186,7 @@ ARGUMENTS: Final = (*_LISTED, *interfaces.ARGUMENTS, *_derived())
 def check(config: Mapping[str, Any], model: type[InstanceRequest]) -> None:
     """Raise InvalidRequest for what the API would refuse. Unknown values are checked when they have become known."""
     known = {name: value for name, value in config.items() if value is not None and is_known(value)}
+    virtual_hardware.check(config)
     if not is_known(dict(config)):
         known = {name: value for name, value in known.items() if name not in CHECKED_AGAINST_OTHERS}
     body = {"cpus": 1, "memory_mb": 1} | request_body(known)
@@ -196,6 +199,7 @@ def check(config: Mapping[str, Any], model: type[InstanceRequest]) -> None:
         for problem in problems:
             for name, field in PLACEMENT_FIELDS.items():
                 problem["field"] = problem["field"].replace(f"placement.{field}", name)
+            problem["field"] = problem["field"].removeprefix("virtual_hardware.")
         raise refusal_of(problems) from None
 
 
@@ -209,6 +213,10 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
     given.setdefault("restart", "no")  # the plan has promised this, whatever the cluster's DEFAULT_RESTART is
     if given.get("data_disks") == []:  # compat(0.2.0): it refuses even an empty list
         del given["data_disks"]
+    if given.get("cdroms") == []:  # compat(0.4.0): likewise
+        del given["cdroms"]
+    if hardware := virtual_hardware.requested(values):
+        given["virtual_hardware"] = hardware
     return _with_placement(given)
 
 
@@ -229,6 +237,8 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
 def _field_value(name: str, value: Any) -> Any:
     if name == "pin":
         return value or None
+    if name == "cdroms":
+        return [disc or "" for disc in value or ()]
     if name == "data_disks":  # with the default of `snapshot`, or the source of the create would fill in another
         return [data_disks.request_of(disk) for disk in data_disks.wanted_disks(value, {}).values()]
     if name not in JSON_ARGUMENTS:
@@ -254,6 +264,7 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
     return values | {
         **{name: size[name] for name in Size._fields},
         **RateLimits.of(instance)._asdict(),
+        **virtual_hardware.actual(instance),
         "data_disks": data_disks.value_of(instance.get("data_disks", ())),  # compat(0.2.0): its API has none
         "fixed_addresses": {
             network: {name: fixed.get(name) for name in ADDRESSES.fields}

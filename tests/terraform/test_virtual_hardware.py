@@ -1,0 +1,104 @@
+"""Discs, firmware and tablet of `fleet_instance`."""
+
+import pytest
+from tf.types import Unknown
+
+from fleet.client import Client
+from fleet.model.errors import InvalidRequest
+from fleet.terraform.instance_arguments import request_body
+from tests.provision import OPENTOFU, required
+from tests.support.guests.discs import boot_disc
+from tests.support.programs.preset_plane import NO_CACHE, preset_plane
+from tests.terraform.test_plans import INSTANCE, KEY, config, stored
+from tests.terraform.workspace import Workspace, standing_provider
+
+NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
+PLAIN = {"cdroms": [], "firmware": "", "seed": True, "tablet": False, "drives": False}
+IMAGE = """
+resource "fleet_image" "installer" {
+  name   = "installer"
+  source = "installer.iso"
+}
+"""
+DISCS = "[fleet_image.installer.name]"
+BOX = f"""
+resource "fleet_instance" "box" {{
+  name      = "box"
+  cpus      = 1
+  memory_mb = 64
+  disk_gb   = 2
+  firmware  = "uefi"
+  cdroms    = {DISCS}
+}}
+"""
+
+
+def test_create_sends_only_what_the_configuration_chooses():
+    def sent(**given):
+        body = request_body(INSTANCE.plan_create(config(disk_gb=1, **given)).state)
+        return body.get("cdroms"), body.get("virtual_hardware")
+
+    assert sent() == sent(cdroms=[]) == (None, None)
+    assert sent(cdroms=[None, "drivers"], tablet=False) == (["", "drivers"], {"tablet": False})
+
+
+@pytest.mark.parametrize("cdroms", [None, ["installer", ""], ["installer", None]])
+def test_discs_that_are_left_out_or_respelled_plan_nothing(cdroms):
+    prior = stored() | PLAIN | {"cdroms": ["installer"], "drives": True, "tablet": True}
+
+    assert INSTANCE.plan_update(prior, config(cdroms=cdroms)).state == prior
+
+
+@pytest.mark.parametrize(("cdroms", "drives"), [(["tools"], True), ([Unknown], Unknown), (Unknown, Unknown)])
+def test_first_disc_is_an_update_that_brings_drives(cdroms, drives):
+    plan = INSTANCE.plan_update(stored() | PLAIN, config(cdroms=cdroms))
+
+    assert (plan.replaced_by, plan.state["drives"], plan.state["node"]) == ([], drives, "n1")
+
+
+@pytest.mark.parametrize("change", [{"firmware": "uefi"}, {"seed": False}])
+def test_other_firmware_or_seed_is_an_error_and_no_replacement(change):
+    with pytest.raises(InvalidRequest, match="an existing instance cannot change"):
+        INSTANCE.plan_update(stored() | PLAIN, config(**change))
+
+
+def test_check_names_the_argument_and_waits_for_an_unknown_image():
+    INSTANCE.check(config(image=Unknown, cdroms=["tools"], ssh_keys=[KEY]))
+    for given in ({"firmware": "efi"}, {"drives": False, "cdroms": ["tools"]}):
+        with pytest.raises(InvalidRequest, match=f"^{next(iter(given))}: "):
+            INSTANCE.check(config(**given))
+
+
+@pytest.mark.system
+def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
+    required(OPENTOFU)
+    updated = {"fleet_instance.box": "update"}
+    with preset_plane(tmp_path / "var", NO_CACHE, simulated=[NODE], redis_url=redis_url) as plane:
+        access = {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
+        with Client.from_env(environ=access) as client, standing_provider(access) as variable:
+            tofu = Workspace(tmp_path, variable)
+            (tofu.folder / "installer.iso").write_bytes(boot_disc("installer"))
+            tofu.write(IMAGE.replace('"installer.iso"', f'"{tofu.folder}/installer.iso"') + BOX)
+            tofu.apply()
+            box = client.instances.get("box")
+            assert box.cdroms == ["installer"]
+            assert box.virtual_hardware == {"firmware": "uefi", "seed": False, "tablet": True, "drives": True}
+            tofu.assert_no_change()
+
+            tofu.succeed("state", "rm", "fleet_instance.box")
+            tofu.succeed("import", "fleet_instance.box", "box")
+            tofu.assert_no_change()
+
+            tofu.edit(DISCS, '["", fleet_image.installer.name]\n  tablet = false')
+            assert tofu.apply() == updated
+            box = client.instances.get(box)
+            assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
+            tofu.assert_no_change()
+
+            tofu.write(BOX.replace(DISCS, "[]"))
+            assert "in an apply of its own" in tofu.fail("apply", "-auto-approve").words
+            tofu.succeed("apply", "-auto-approve", "-target=fleet_instance.box")
+            tofu.apply()
+            assert client.instances.get(box).cdroms == []
+            assert list(client.images.list()) == []
+            tofu.assert_no_change()
