@@ -8,9 +8,9 @@ from ansible.errors import AnsibleFileNotFound
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
-from fleet.client import ClientError, Image, NotFound
+from fleet.client import ClientError, Conflict, Image, NotFound
 from fleet.client.images import file_sha256, is_url
-from fleet.model.image import without_queries
+from fleet.model.image import ImageFormat, without_queries
 
 PROPERTIES: Final = ("arch", "firmware", "min_disk_gb")
 STEM_CHARACTERS_MAX: Final = 40  # a name has at most 63
@@ -103,7 +103,10 @@ def _replace(run: ModuleRun, name: str, fields: dict[str, Any]) -> Image:
     try:
         images.delete(name)
         image = images.add(name, **{**fields, "sha256": candidate.sha256})
-    except ClientError:
+    except ClientError as refusal:
+        if isinstance(refusal, Conflict) and images.get(name).format == ImageFormat.ISO:  # it is in a drive, and stays
+            images.delete(candidate.name)
+            raise
         run.warn(f"the new version of image {name} stays as {candidate.name}; run the task again, then remove that one")
         raise
     images.delete(candidate.name)

@@ -3,9 +3,15 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_options, instance_replacement
+from ansible_collections.fleet.cloud.plugins.plugin_utils import (
+    instance_disks,
+    instance_hardware,
+    instance_options,
+    instance_replacement,
+)
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import (
     BEING_CREATED,
@@ -18,6 +24,8 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import Cann
 
 from fleet.client import Accepted, DiskChange, Instance, NameTaken, NotFound, WaitError
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.lifecycle import OperationKind
+from fleet.model.virtual_hardware import changed_drives
 
 HALTED: Final = frozenset({"sleeping", "paused"})
 
@@ -165,6 +173,9 @@ class _Steps:
     def apply(self, interfaces: dict[str, object] | None = None, *, needs_stop: bool = False) -> Instance:
         """`interfaces` has the `networks` and `fixed_addresses` that are to change."""
         disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
+        discs = instance_hardware.wanted_discs(self._run, self._instance)
+        drives = changed_drives(self._instance.cdroms, discs)
+        instance_hardware.require_discs(self._run, drives.values())
         migrates = self._migrate()
         # A protected instance would refuse the removal of a disk.
         protects_last = bool(self._options["protected"] and self._disks.keys() - disks.keys())
@@ -178,6 +189,8 @@ class _Steps:
         self._resize()
         self._remove_disks(disks)
         self._provide_disks(disks)
+        self._change_discs(drives, discs)
+        self._change_devices()
         if not powers_first:
             self._power()
         if protects_last:
@@ -209,7 +222,8 @@ class _Steps:
                 self._run.warn(*(f"instance {self._instance.name}: {warning}" for warning in result.warnings))
             if isinstance(self._operation, DiskChange) and self._operation.needs_restart():
                 name = self._instance.name
-                self._run.warn(f"instance {name} gets its new disk at its next start; `state: rebooted` does that")
+                medium = "disc" if result and result.kind == OperationKind.CHANGE_DISC else "disk"
+                self._run.warn(f"instance {name} gets its new {medium} at its next start; `state: rebooted` does that")
             self._operation = None
         elif self._instance.state in BEING_CREATED:
             self._instance = settled(self._run, self._instance)
@@ -340,6 +354,29 @@ class _Steps:
         self._run.record(instance_disks.shown(self._disks), instance_disks.shown(disks))
         self._disks = disks
 
+    def _change_discs(self, drives: Mapping[int, str], discs: list[str]) -> None:
+        self._run.record({"cdroms": self._instance.cdroms}, {"cdroms": discs})
+        if self._run.is_check:
+            return
+        for drive, name in drives.items():
+            self._await_operation()
+            if name:
+                self.started(self._instances.insert_cdrom(self._instance, name, drive=drive))
+            else:
+                self.started(self._instances.eject_cdrom(self._instance, drive=drive))
+
+    def _change_devices(self) -> None:
+        """This follows the discs, because only empty drives can be taken away."""
+        current = instance_hardware.present(self._instance)
+        wanted = self._run.given(*instance_hardware.CHANGEABLE)
+        changes = {name: value for name, value in wanted.items() if value != current[name]}
+        if not changes:
+            return
+        if not self._run.is_check:
+            self._await_operation()
+            self._run.warn(*self._instances.update(self._instance, virtual_hardware=changes).warnings)
+        self._run.record(current, current | changes)
+
     def _protect(self) -> None:
         if not self._run.is_check:
             self._await_operation()
@@ -356,6 +393,8 @@ class _Steps:
             act = self._instances.stop
         elif state == "running":
             act = self._instances.reboot
+        elif state == "stopped" and self._options["boot"]:
+            act = partial(self._instances.start, boot=self._options["boot"])
         else:
             act = self._instances.start
         if not self._run.is_check:

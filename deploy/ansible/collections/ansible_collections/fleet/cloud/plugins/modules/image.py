@@ -15,13 +15,15 @@ options:
     type: str
     required: true
   state:
-    description: Whether it shall exist. The files of a removed image stay while instances use them.
+    description:
+      - Whether it shall exist. The files of a removed image stay while instances use them.
+      - An ISO cannot be removed or replaced while it is in a drive.
     type: str
     choices: [present, absent]
     default: present
   src:
     description:
-      - A disk (qcow2 or raw) or a Linux kernel, as a URL or a path. Required to add the image.
+      - A disk (qcow2 or raw), an ISO or a Linux kernel, as a URL or a path. Required to add the image.
       - A relative path is looked up as M(ansible.builtin.copy) does.
     type: str
   sha256:

@@ -132,6 +132,32 @@ options:
   image:
     description: The name of the image to boot. Fixed at creation.
     type: str
+  cdroms:
+    description:
+      - The names of up to two ISO images, by drive. An empty string is an empty drive, and V([]) ejects all discs.
+      - They change in place. A guest without drives gets them at its next start.
+      - A create without O(image) and O(snapshot) gives a blank disk of O(disk_gb) to install on.
+    type: list
+    elements: str
+  boot:
+    description: If the task starts a stopped instance, that one start boots the disc in the first drive.
+    type: str
+    choices: [cdrom]
+  firmware:
+    description: The default is that of the image, or of the first disc. Fixed at creation.
+    type: str
+    choices: [bios, uefi]
+  seed:
+    description: Whether it gets a cloud-init seed. By default it does, unless its disk begins blank. Fixed at creation.
+    type: bool
+  tablet:
+    description:
+      - With a tablet, the pointer on its screen follows exactly. An instance whose disk begins blank has a tablet.
+      - A change applies at the next start.
+    type: bool
+  drives:
+    description: Whether it has two drives. A disc implies them. A change applies at the next start.
+    type: bool
   ssh_keys:
     description:
       - Public SSH keys. An entry may be the content of a file with several.
@@ -274,6 +300,15 @@ EXAMPLES = r"""
     data_disks:
       - {name: data, size_gb: 100, pool: bulk}
       - {name: scratch, state: absent}
+
+- name: Boot an installer on a blank disk
+  fleet.cloud.instance:
+    name: box
+    cpus: 2
+    memory_mb: 2048
+    disk_gb: 20
+    cdroms: [debian-netinst]
+    firmware: uefi
 
 - name: Stop each host of the play, which comes from the inventory plugin
   fleet.cloud.instance:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_hardware import require_discs
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ApiError, Explanation, Instance, NotFound, WaitFailed
@@ -70,6 +71,8 @@ def try_resize(run: ModuleRun, instance: Instance, changes: Mapping[str, Any]) -
 
 def try_create(run: ModuleRun, request: Mapping[str, Any], *hints: str) -> None:
     """Raise if fleet would refuse the create, unless waiting or an earlier task of a real run may help."""
+    if not require_discs(run, request.get("cdroms", ())):
+        return
     try:
         require_fit(run, run.client.instances.explain(**request), *hints)
     except ApiError as refusal:

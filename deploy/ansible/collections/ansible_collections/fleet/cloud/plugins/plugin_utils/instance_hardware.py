@@ -1,0 +1,73 @@
+"""The options of `fleet.cloud.instance` for discs, and for the fields of a request's `virtual_hardware`."""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+
+from fleet.client import Instance, NotFound
+from fleet.model.image import ImageFormat
+from fleet.model.virtual_hardware import DRIVE_COUNT, VirtualHardware, without_empty_end
+
+FIXED: Final = ("firmware", "seed")
+CHANGEABLE: Final = ("tablet", "drives")
+
+
+def present(instance: Instance) -> dict[str, Any]:
+    """compat(0.4.0): its API has no such field."""
+    return VirtualHardware().model_dump() | instance.virtual_hardware
+
+
+def wanted_discs(run: ModuleRun, instance: Instance | None) -> list[str]:
+    """A play without `cdroms` keeps the discs of the instance."""
+    if run.options["cdroms"] is None:
+        discs = instance.cdroms if instance else []
+    else:
+        discs = without_empty_end([name or "" for name in run.options["cdroms"]])
+    if len(discs) > DRIVE_COUNT:
+        raise CannotApply(f"cdroms names {len(discs)} discs, but an instance has {DRIVE_COUNT} drives")
+    if discs and run.options["drives"] is False:
+        raise CannotApply("`drives: false` leaves no drive for a disc", "`cdroms: []` ejects all discs")
+    return discs
+
+
+def require_discs(run: ModuleRun, names: Iterable[str]) -> bool:
+    """Refuse a wrong name before anything changes, and return whether all exist.
+
+    In check mode a missing image is only a warning, because an earlier task of a real run may add it.
+    """
+    all_exist = True
+    for name in filter(None, names):
+        try:
+            image = run.client.images.get(name)
+        except NotFound as refusal:
+            if not run.is_check:
+                raise
+            run.warn(f"the disc {name} could not be inserted now: {refusal.message}")
+            all_exist = False
+            continue
+        if image.format != ImageFormat.ISO:
+            raise CannotApply(f"cdroms: the image {name} is no ISO; its format is {image.format}")
+    return all_exist
+
+
+def requested(run: ModuleRun, replaced: Instance | None) -> dict[str, Any]:
+    """Return these fields of a create. A replacement takes over what the play leaves out."""
+    hardware = VirtualHardware.of({"virtual_hardware": present(replaced)}).stored() if replaced else {}
+    if replaced and not replaced.image and run.options["image"]:  # a blank disk has implied these
+        hardware = {name: value for name, value in hardware.items() if name not in FIXED}
+    fields = {
+        "cdroms": wanted_discs(run, replaced),
+        "virtual_hardware": {**hardware, **run.given(*FIXED, *CHANGEABLE)},
+    }
+    return {name: value for name, value in fields.items() if value}  # compat(0.4.0): it refuses them
+
+
+def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the values that differ and cannot change in place: those of the instance, and those of the play."""
+    wanted = run.given(*FIXED)
+    current = present(instance)
+    if "firmware" in wanted:
+        current["firmware"] = run.client.images.firmware_of(instance)
+    names = [name for name in wanted if current[name] not in {None, wanted[name]}]
+    return {name: current[name] for name in names}, {name: wanted[name] for name in names}
