@@ -16,23 +16,11 @@ from fleet.terraform.instance_arguments import ADDRESSES, request_body, update_b
 from fleet.terraform.problems import Problem
 from fleet.terraform.provider import RESOURCES
 from fleet.terraform.resource import applied
+from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 
-KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 OTHER_KEY = KEY[:-4] + "AAAA"
 KNOWN_PREFIX = ExtType(12, b"\x81\x02\xa4web-")  # how Terraform sends "web-${unknown}"
-INSTANCE = InstanceResource(Connection({}))
-INSTANCE.connection.has_refreshed = True
 IMAGE = ImageResource(Connection({}))
-
-
-def config(**given):
-    unset = dict.fromkeys(attribute.name for attribute in INSTANCE.get_schema().attributes)
-    return unset | {"name": "web", "cpus": 2, "memory_mb": 512} | given
-
-
-def stored(**given):
-    chosen = {"id": "uuid", "node": "n1", "addresses": ["192.0.2.5"], "disk_gb": 10, "image": "", "namespace": "system"}
-    return applied(INSTANCE.plan_create(config(**given)).state, chosen)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from fleet.terraform.instance_arguments import request_body
 from tests.provision import OPENTOFU, required
 from tests.support.guests.discs import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
-from tests.terraform.test_plans import INSTANCE, KEY, config, stored
+from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 from tests.terraform.workspace import Workspace, standing_provider
 
 NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}

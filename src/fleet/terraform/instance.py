@@ -327,6 +327,7 @@ class InstanceResource(FleetResource):
         if planned["cdroms"] != current["cdroms"]:
             wanted = virtual_hardware.discs_of(planned["cdroms"])
             for drive, name in changed_drives(instance.cdroms, wanted).items():
+                accepted: Accepted
                 if name:
                     accepted = instances.insert_cdrom(instance, name, drive=drive)
                 else:

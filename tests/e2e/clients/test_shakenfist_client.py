@@ -187,10 +187,8 @@ def test_library(run):
     ("line", "message"),
     [
         ("instance create big 99 1024 -d 1", "Insufficient Resources: "),
-        (
-            "instance create vm 1 128 -d 1 -d 2@debian -n lan",
-            "for a blank disk; network: fleet has no virtual networks",
-        ),
+        ("instance create vm 1 128 -d 1 -d 2@debian", "leave out 'debian' for a blank disk"),
+        ("instance create vm 1 128 -d 1 -n lan", "network: fleet has no virtual networks"),
         ("instance create live 1 128 -D type=cdrom,base=installer", "needs a disk beside its CD-ROM"),
         ("instance show absent", "Resource not found: no such instance"),
         ("instance execute vm ls", "fleet runs no commands in guests"),
