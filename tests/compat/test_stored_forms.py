@@ -27,6 +27,7 @@ DOCUMENTS = """
         WHERE m.details <> '{}'
 """
 FORMS: dict[str, type[StoredForm]] = {
+    "change_disc": operation_params.DiscParams,
     "clean": operation_params.CleanParams,
     "evacuate": operation_params.EvacuationParams,
     "fork": operation_params.ForkParams,

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final
 
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
+from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger import updates
 from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.nodes import fencings, returns
@@ -25,6 +26,7 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
+from tests.support.guests.discs import boot_disc
 from tests.support.ledger.fleet_setup import charged_to, execute
 from tests.support.rigs.attempts import worker_of
 from tests.support.services.update_setup import history
@@ -231,6 +233,54 @@ class DrainRescue(StopRescue):
 
     def request(self) -> None:
         self.post(f"/nodes/{SOURCE}/drain", parallel=1)
+
+
+class InsertDisc(Scenario):
+    fields: ClassVar = {"virtual_hardware": {"drives": True}}
+    disc = "installer"
+
+    def prepare(self) -> None:
+        if images.get(self.rig.db, self.disc) is None:
+            file = self.cluster.folder / self.disc
+            file.write_bytes(boot_disc(self.disc))
+            self.cluster.request("POST", "/images", {"name": self.disc, "path": str(file)})
+        super().prepare()
+
+    def request(self) -> None:
+        self.cluster.request("PUT", f"/instances/{self.uuid}/cdroms/1", {"image": self.disc})
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        self.expect_discs([self.disc])
+
+    def expect_discs(self, names: list[str]) -> None:
+        instance = self.rig.instance(self.uuid)
+        assert list(instance.cdroms) == names
+        assert instance.node is not None
+        if self.cluster.hosts:
+            with self.cluster.domain(instance.node, self.uuid) as domain:
+                assert domain.XMLDesc().count(".iso' startupPolicy") == len(names)
+        else:
+            assert read_state(self.rig.driver(instance.node).path).discs[self.uuid] == names
+
+
+class EjectDisc(InsertDisc):
+    fields: ClassVar = {"cdroms": [InsertDisc.disc]}
+
+    def request(self) -> None:
+        self.cluster.request("DELETE", f"/instances/{self.uuid}/cdroms/1")
+
+    def check(self, *, done: bool) -> None:
+        self.expect(self.uuid, "running", SOURCE)
+        self.expect_discs([])
+
+
+class MigrateWithDisc(InsertDisc):
+    fields = EjectDisc.fields
+    home = DESTINATION
+
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/migrate", node=DESTINATION)
 
 
 class ChangeNetworks(Scenario):

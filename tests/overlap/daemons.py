@@ -57,6 +57,8 @@ REFUSABLE = {
     "attach_disks",
     "rescue",
     "remove_rescue",
+    "change_disc",
+    "start_from_disc",
     "move_disk",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}

@@ -39,6 +39,7 @@ class Guest:
     has_free_port: bool = True
     rescue: Rescue | None = None  # the latest
     is_in_rescue: bool = False
+    discs: tuple[str, ...] | None = None  # the names in the drives of its process or its next boot; None: no drives
     networks_revision: int = 0
     is_busy: bool = False  # it changes its memory faster than a migration copies it
 

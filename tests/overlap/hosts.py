@@ -17,21 +17,24 @@ from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
 from fleet.model.features import Feature
 from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
+from fleet.model.image import ImageFormat
 from fleet.model.interfaces import interfaces_of
 from fleet.model.progress import never
 from fleet.model.rescue import Rescue
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
+from fleet.model.virtual_hardware import with_disc, without_empty_end
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History
 from tests.overlap.guests import Guest, Shape
 from tests.overlap.host_copies import HostCopies
 from tests.overlap.host_migrations import HostMigrations, Transfer
 from tests.overlap.pools import Folder, Pool
+from tests.overlap.violation import Violation
 
 # The pauses inside long calls.
 POLLS = ("copying", "saving", "stopping", "growing", "migrating", "defining", "plugging", "releasing", "unlinking")
-POLLS += ("pivoting", "pivoted", "rescuing")
+POLLS += ("pivoting", "pivoted", "rescuing", "downloading")
 MACHINE = "pc-q35-7.2"
 LEASE_SECONDS = 90  # of NFS 4
 LOCKED = "another host has locked the disk"
@@ -48,6 +51,7 @@ class Host(HostCopies, HostMigrations):
     scratch: Path
     before_restore: Callable[["Host", str, History], None]  # a guest is about to get this disk in place of its own
     copies: set[str] = field(default_factory=set)  # the guests that have a copy for a snapshot here
+    unavailable_isos: set[str] = field(default_factory=set)  # by name
     offer: HardwareOffer | None = None
     is_on: bool = True
     refuses_to_boot: bool = False
@@ -159,6 +163,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.LEFTOVERS,
                 Feature.MOVE_DISK,
                 Feature.RESCUE,
+                Feature.DRIVES,
                 Feature.ADDRESSES,
                 Feature.INTERFACES,
                 Feature.IDENTITY,
@@ -215,7 +220,7 @@ class Host(HostCopies, HostMigrations):
                     del self.pools[pool].folders[spec.uuid]
             raise failure
         shape = Shape(spec.cpus, spec.memory_mb)
-        self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape)
+        self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape, discs=_discs_of(spec))
         if spec.starts:
             self.start(spec.uuid)
 
@@ -244,6 +249,34 @@ class Host(HostCopies, HostMigrations):
         guest.state = DomainState.RUNNING
         guest.stopped_by = None
         self.write(uuid)
+
+    def start_from_disc(self, uuid, progress=None):
+        if not any((self._existing(uuid).discs or ())[:1]):
+            raise refused("the guest has no disc in drive 1")
+        self.start(uuid)
+
+    def fetch_image(self, image, progress, cancelled):
+        if image.format is ImageFormat.ISO:
+            self.poll("downloading")
+            raise_if_cancelled(cancelled)
+            if image.name in self.unavailable_isos:
+                raise refused(f"image {image.name} is not there any more")
+
+    def put_virtual_hardware(self, spec):
+        guest = self._existing(spec.uuid)
+        if not guest.is_active and not guest.is_saved:
+            guest.discs = _discs_of(spec)
+        return spec.virtual_hardware.drives == (guest.discs is not None)
+
+    def change_disc(self, spec, drive):
+        guest = self._existing(spec.uuid)
+        if guest.is_saved or guest.is_in_rescue or spec.uuid in self.transfers:
+            raise Violation("a disc changes at the wrong time", spec.name)
+        if guest.is_active and guest.discs is None:
+            return False
+        disc = spec.disc_in(drive)
+        guest.discs = tuple(with_disc(guest.discs or (), drive, disc.name if disc else ""))
+        return True
 
     def assign(self, spec):
         guest = self._existing(spec.uuid)
@@ -409,3 +442,8 @@ class Host(HostCopies, HostMigrations):
     def _mark_creating(self, spec: DomainSpec) -> None:
         for pool in spec.pools:
             self.pools[pool].mark_creating(spec.uuid)
+
+
+def _discs_of(spec: DomainSpec) -> tuple[str, ...] | None:
+    names = without_empty_end([disc.name if disc else "" for disc in spec.discs])
+    return tuple(names) if spec.virtual_hardware.drives else None

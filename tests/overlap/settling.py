@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.networks.interface_changes import HELD
-from fleet.ledger.records import instances
+from fleet.ledger.records import images, instances
 from fleet.ledger.records.history import decisions
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL
@@ -24,6 +24,7 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.explaining.decisions import difference, replay
+from fleet.services.operations.boot.missing_discs import MISSING
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import has_own_disk
 from tests.overlap import choices, leftovers
@@ -234,6 +235,20 @@ def _check_rescue(world: World, instance, host, shown: str) -> None:
         raise Violation("a rescue differs from the domain", f"{shown}: {instance.rescue}, disk: {has_rescue_disk}")
 
 
+def _check_discs(world: World, instance, guest, shown: str) -> None:
+    in_drives = images.in_drives(world.db, instance.uuid)
+    held = [disc.name if disc and images.get(world.db, disc.name) == disc else "" for disc in in_drives]
+    if held != list(instance.cdroms):
+        raise Violation("an ISO in a drive is not held", f"{shown}: {instance.cdroms}, held: {held}")
+    if not guest.is_active or guest.discs is None or list(guest.discs) == held:
+        return
+    # Its next boot corrects the drive.
+    unreported = world.db.rows("SELECT instance_uuid FROM operations WHERE kind = 'change_disc' AND state <> 'done'")
+    given_up = world.db.rows(f"SELECT object_id AS instance_uuid FROM events WHERE message = '{MISSING}'")
+    if instance.uuid not in {row["instance_uuid"] for row in (*unreported, *given_up)}:
+        raise Violation("a disc differs from the domain", f"{shown}: {instance.cdroms}, domain: {guest.discs}")
+
+
 def _check_instance(world: World, instance) -> None:
     shown = f"{instance.name} is {instance.shown_state} on {instance.node} ({instance.error})"
     charges = of_instance(world.db, instance.uuid)
@@ -256,6 +271,7 @@ def _check_instance(world: World, instance) -> None:
     if guest.spec.record != record_of(instance):
         raise Violation("a domain lacks an update", f"{shown}: {guest.spec.record}")
     _check_interfaces(world, instance, guest, shown)
+    _check_discs(world, instance, guest, shown)
     sizes = node.host.sizes(instance.uuid)
     if instance.has_cores_or_pages and instance.is_off:  # its start gives it the size of its charge
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)

@@ -4,7 +4,7 @@ from fleet.agent import discs, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import DomainSpec
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.operation import WorkResult
+from fleet.model.operation import CHANGING_STEP, WorkResult
 from fleet.model.operation_params import DiscParams
 from fleet.services.operations.changes import change_disc
 
@@ -22,7 +22,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
 
 def _change(attempt: OperationAttempt, spec: DomainSpec, drive: int) -> WorkResult:
     try:
-        discs.fetch(attempt, spec.disc_in(drive))
+        if attempt.leased.step != CHANGING_STEP:  # otherwise no cancel may end it, and the node has had the disc
+            discs.fetch(attempt, spec.disc_in(drive))
         ended = attempt.call(change_disc.changing, attempt.lease_seconds)
         if ended is not None:
             return ended

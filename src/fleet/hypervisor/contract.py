@@ -344,6 +344,7 @@ class Hypervisor(Protocol):
 
         Return whether it has that tablet and those drives. A disc that is missing at a start leaves its drive empty.
         """
+        return True
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         """Give the drive what `spec` has in it, even if the guest has locked the tray. REFUSED if the guest is saved.

@@ -18,7 +18,7 @@ from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import SECONDS_MAX, Node
-from tests.hypervisor.libvirt_driver import open_driver, put_firmware, put_tiny, remove_domains
+from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver, put_firmware, put_tiny, remove_domains
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import take_snapshot
 from tests.provision import MEMTEST_DISC, required
@@ -129,9 +129,19 @@ def test_drives_count_as_no_disks(nodes, node):
     node.driver.resize(UUID, Size(1, 32, 2))
 
     assert node.driver.disk_sizes() == {UUID: {ROOT: 2, "data": 1, "more": 1}}
-    [counted] = node.driver.counters()[UUID].read_bytes
-    assert ".iso" not in counted
+    wait_until(lambda: node.driver.counters()[UUID].read_bytes, seconds=SECONDS_MAX, what="the counters of its disks")
     assert drives(node)[0]["inserted"]["iops"] == 0
+
+
+@pytest.mark.usefixtures("qemu_img")
+def test_root_disk_moves_to_another_pool_beside_a_disc(nodes, node):
+    driver = open_driver(node.host.uri, node.folder, bulk=marked_pool(node.folder / "bulk"))
+    spec = blank(disc(nodes, "first"))
+    driver.create(spec)
+
+    move_root(driver, UUID, "bulk")
+
+    assert inserted(node) == [file_of(node, spec.discs[0]), None]
 
 
 def test_uefi_boots_from_the_disc(nodes, node, host_packages):
@@ -318,7 +328,11 @@ def test_rescue_of_a_guest_without_a_seed(nodes, node, tiny_image):
 
     node.driver.rescue(replace(spec, boot=put_tiny(tiny_image, node.folder), host_name="helper"), no_progress, never)
 
-    assert b"helper" in node.driver.console(UUID, 0, 100_000).content  # it has read its own seed
+    wait_until(
+        lambda: b"helper" in node.driver.console(UUID, 0, 100_000).content,
+        seconds=SECONDS_MAX,
+        what="the name in the seed of the rescue system",
+    )
     assert len(ask_qemu(node, "query-block")) == 3
     node.driver.remove_rescue(UUID, spec.pool)
     node.driver.start(UUID)

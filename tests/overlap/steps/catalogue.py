@@ -9,6 +9,7 @@ Only a theme (`themes.py`) draws a step with the weight 0.
 from tests.overlap.steps import (
     backups,
     data_disks,
+    discs,
     groups,
     hardware,
     instances,
@@ -34,6 +35,7 @@ SUBJECTS = (
     groups,
     rescues,
     revivals,
+    discs,
 )
 STEPS = {
     name: step for subject in SUBJECTS for name, step in REGISTERED.items() if step.run.__module__ == subject.__name__

@@ -22,6 +22,7 @@ from tests.support.rigs.attempts import finish_operations, worker_of
 from tests.support.rigs.disk_setup import DATA, TwoNodes
 from tests.support.services import placement_setup
 from tests.support.services.rescue_setup import rescue_image
+from tests.support.storage.iso_files import add_iso
 
 ACCEPTED = "accepted"
 # A method, a path below the instance, and a body.
@@ -35,6 +36,7 @@ REQUESTS = {
     "snapshot": ("POST", "/snapshots", None),
     "restore": ("POST", "/restore", {"snapshot": "first"}),
     "rescue": ("POST", "/rescue", {"image": "tools"}),
+    "change_disc": ("PUT", "/cdroms/1", {"image": "installer"}),
     "add_disk": ("POST", "/disks", {"name": "logs", "size_gb": 1}),
     "resize_disk": ("PATCH", "/disks/data", {"size_gb": 11}),
     "remove_disk": ("DELETE", "/disks/data", None),
@@ -58,6 +60,7 @@ class Scene:
         self._worker = worker_of(self.ctx, site.drivers.__getitem__)
         site.add_node("third", 500)
         rescue_image(db)
+        add_iso(db)
         self.running = self._create(site)
         self.stopped = self._create(site)
         self.node = instances.get(db, self.running).node

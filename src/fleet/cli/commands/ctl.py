@@ -205,9 +205,9 @@ def check_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config 
 
 @app.command()
 def prepare_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
-    """Delete the records of finished rescues, disk moves and fencings that an earlier release cannot list.
+    """Delete the records of finished operations and fencings that an earlier release cannot list.
 
-    Their events stay. Automatic cordons become an operator's.
+    These are rescues, disk moves and changes of discs. Their events stay. Automatic cordons become an operator's.
     While `check-rollback` lists anything else, this deletes nothing and exits 1.
     """
     _list_obstacles(cli, ledger_format, config, forgets_history=True)

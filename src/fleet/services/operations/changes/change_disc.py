@@ -22,9 +22,11 @@ from fleet.ledger.records import discs, images, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.image import Image
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
+from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
 from fleet.model.operation_params import DiscParams
 from fleet.model.virtual_hardware import with_disc
@@ -152,6 +154,8 @@ def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption 
         return Interruption(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
     if instance.state not in POWERED or instance.node_id != leased.node_id:
         return Interruption(OperationState.FAILED, "its instance no longer has a guest on this node")
+    if instance.sleeping and maintenance_guests.must_stay_off(operation.db, instance.uuid, instance.node):
+        return Interruption(OperationState.CANCELLED, NODE_IN_MAINTENANCE)
     return None
 
 
