@@ -13,7 +13,7 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.disks import ROOT, Disk
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.image import ImageFormat
+from fleet.model.image import Firmware, ImageFormat
 from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from tests.hypervisor import libvirt_rig
@@ -154,6 +154,32 @@ def test_uefi_boots_from_the_disc(nodes, node, host_packages):
         return re.search(rb"starting Boot\w+ .UEFI QEMU DVD-ROM", node.driver.console(UUID, 0, 100_000).content)
 
     wait_until(has_started, seconds=SECONDS_MAX, what="the firmware's start of the disc")
+
+
+@pytest.mark.soak
+def test_uefi_boots_from_the_disc_only_once(node, host_packages):
+    """The firmware stores its boot order in its variables. Memtest's hybrid disc also serves as the disk."""
+
+    def await_starts(*expected):
+        def starts():
+            console = node.driver.console(UUID, 0, 1_000_000).content.decode(errors="replace")
+            return re.findall(r"starting Boot\w+ .UEFI (Misc Device|QEMU DVD-ROM)", console)
+
+        wait_until(lambda: len(starts()) >= len(expected), seconds=SECONDS_MAX, what=f"the starts {expected}")
+        assert starts() == list(expected)
+
+    put_firmware(host_packages, node.folder)
+    content = Path(required(MEMTEST_DISC).path).read_bytes()
+    system = replace(put_image("system", content, node.folder, kind=ImageFormat.RAW), firmware=Firmware.UEFI)
+    node.driver.create(replace(blank(put_image("memtest", content, node.folder)), boot=system, memory_mb=128))
+    await_starts("Misc Device")
+    node.driver.stop(UUID, force=True)
+
+    node.driver.start_from_disc(UUID)
+    await_starts("Misc Device", "QEMU DVD-ROM")
+    domain_of(node).reset()
+
+    await_starts("Misc Device", "QEMU DVD-ROM", "Misc Device")
 
 
 def test_boot_from_the_disc_applies_once_also_after_a_migration(nodes):
