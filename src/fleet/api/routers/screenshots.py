@@ -17,6 +17,7 @@ from fleet.api.overload import release_place
 from fleet.api.problems import errors
 from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
+from fleet.api.snapshot_streams import BINARY
 from fleet.api.throttles import ScreenRequests
 from fleet.model import keyboard
 from fleet.model.body_problems import StrictModel
@@ -27,6 +28,8 @@ from fleet.services.operations.node.keys import Typing
 from fleet.services.operations.node.screenshot import take_screenshot
 
 PNG: Final = "image/png"
+# Generators of clients know no image types, so the picture is offered as plain bytes too.
+PICTURE_CONTENT: Final = {kind: {"schema": {"type": "string", "format": "binary"}} for kind in (PNG, BINARY)}
 HEADS_MAX: Final = 64
 KEY_ENDED: Final = "the key was revoked or has expired"
 PICTURE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
@@ -54,7 +57,7 @@ class KeysBody(StrictModel):
     operation_id="instance_screenshot",
     response_class=Response,
     responses={
-        200: {"description": "The picture", "content": {PNG: {"schema": {"type": "string", "format": "binary"}}}},
+        200: {"description": "The picture", "content": PICTURE_CONTENT},
         **errors(404, 409),
     },
 )
@@ -75,7 +78,8 @@ async def screenshot(
         picture = await limits.threads.run(caller.namespace, view.node, take)
     if not await run_sync(_key_check(request)):  # the request may have waited for its turn
         raise Forbidden(KEY_ENDED)
-    return Response(picture, media_type=PNG, headers=PICTURE_HEADERS)
+    media_type = BINARY if request.headers.get("accept") == BINARY else PNG
+    return Response(picture, media_type=media_type, headers=PICTURE_HEADERS)
 
 
 @router.post("/{uuid}/keys", operation_id="instance_keys", status_code=204, responses=errors(404, 409))
