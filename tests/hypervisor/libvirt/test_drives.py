@@ -120,6 +120,19 @@ def test_blank_disk_falls_through_to_the_first_drive(nodes, node):
     assert node.driver.user_data(UUID) is None
 
 
+def test_repeated_create_keeps_a_blank_disk_that_may_hold_data(nodes, node):
+    spec = replace(blank(disc(nodes, "first")), reused_disks=(ROOT,), unconfirmed_disks=(ROOT,))
+    node.driver.create(spec)
+    node.driver.resize(UUID, Size(1, 32, 2))  # tells this disk from a new one
+    node.driver.delete(UUID, keep_disks=True)
+
+    with pytest.raises(HypervisorError):
+        node.driver.create(replace(spec, cpu_model="unknown"))
+    node.driver.create(spec)
+
+    assert domain_of(node).blockInfo("vda")[0] == 2 * 2**30
+
+
 def test_drives_count_as_no_disks(nodes, node):
     spec = replace(blank(disc(nodes, "first")), data_disks=(Disk("data", 1),))
     node.driver.create(spec)
