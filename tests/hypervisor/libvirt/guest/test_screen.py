@@ -1,22 +1,27 @@
 """The VNC servers of real guests: which guests get one, what it listens on, and what a move does to it."""
 
+import os
+import signal
 import struct
 import subprocess
-from contextlib import closing
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 import psutil
 import pytest
 
-from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.contract import PNG_SIGNATURE, MigrationSpec
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.display import NoScreen
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.progress import never, no_progress
+from fleet.time_limit import in_thread
 from tests.compat.installation import FIFTH
 from tests.hypervisor import host_pair
-from tests.hypervisor.host_pair import GUEST, UUID, Node
+from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.support.guests.vnc_viewer import VncViewer
 from tests.support.programs.releases import Release, installed
@@ -55,11 +60,21 @@ def assert_shows_picture(driver: LibvirtHypervisor) -> None:
         VncViewer.over_socket(screen).await_picture(lambda picture: picture.getbbox())
 
 
+def assert_is_closed(viewer: VncViewer) -> None:
+    """A picture that the viewer has asked for earlier may still come first."""
+    with pytest.raises(ConnectionError):
+        viewer.await_picture(lambda _picture: False)
+
+
 def listening_ports(node: Node) -> set[int]:
     """Return the TCP ports of the host's processes, as the kernel lists them."""
-    processes = psutil.Process(node.host.pids()["init"]).children(recursive=True)
-    assert any(process.name().startswith("qemu") for process in processes)
-    connections = [connection for process in processes for connection in process.net_connections("tcp")]
+    names = []
+    connections = []
+    for process in psutil.Process(node.host.pids()["init"]).children(recursive=True):
+        with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # the files of an ending process belong to root
+            connections += process.net_connections("tcp")
+            names.append(process.name())
+    assert any(name.startswith("qemu-system") for name in names)
     return {connection.laddr.port for connection in connections if connection.status == psutil.CONN_LISTEN}
 
 
@@ -73,6 +88,24 @@ def assert_serves_without_port(node: Node) -> None:
 def move(source: Node, destination: Node) -> None:
     destination.driver.receive(GUEST)
     source.driver.migrate(MigrationSpec(UUID, destination.endpoint))
+    source.driver.delete(UUID)
+
+
+@contextmanager
+def held_move(source: Node, destination: Node) -> Iterator[None]:
+    """The migration has begun, and waits for the destination's libvirtd until the block ends."""
+    destination.driver.receive(GUEST)
+    has_begun = threading.Event()
+    spec = MigrationSpec(UUID, destination.endpoint, progress=lambda _report: has_begun.set())
+    libvirtd = destination.host.pids()["libvirtd"]
+    os.kill(libvirtd, signal.SIGSTOP)
+    try:
+        migration = in_thread("migration", lambda: source.driver.migrate(spec))
+        assert has_begun.wait(SECONDS_MAX)
+        yield
+    finally:
+        os.kill(libvirtd, signal.SIGCONT)
+    migration.result(SECONDS_MAX)
     source.driver.delete(UUID)
 
 
@@ -92,9 +125,15 @@ def test_guest_from_before_the_upgrade_migrates_and_has_a_screen_from_its_next_s
 
     with closing(b.driver.open_screen(UUID)) as screen:
         viewer = VncViewer.over_socket(screen)
-        move(b, a)
-        with pytest.raises(ConnectionError):
+        keyboard = b.driver.open_keyboard(UUID)
+        with held_move(b, a):
+            with pytest.raises(HypervisorError, match="is migrating"):
+                keyboard.press((1,), 10)
+            with pytest.raises(HypervisorError, match="is migrating"):
+                b.driver.open_screen(UUID)
             viewer.picture()
+            assert b.driver.screenshot(UUID, 1).startswith(PNG_SIGNATURE)
+        assert_is_closed(viewer)
     assert_serves_without_port(a)
 
     a.driver.save(UUID, no_progress, never)
@@ -148,8 +187,7 @@ def test_viewer_cannot_shut_out_others_or_cut_the_power(nodes: list[Node]) -> No
 
         first.sendall(struct.pack(">BxHii", 2, 2, 0, -309))  # it offers the extension xvp
         first.sendall(struct.pack(">BxBB", 250, 1, 2))  # and asks for a shutdown
-        with pytest.raises(ConnectionError):  # QEMU ends a connection that uses an extension which it has not confirmed
-            viewer.picture()
+        assert_is_closed(viewer)  # QEMU ends a connection that uses an extension which it has not confirmed
     assert_shows_picture(driver)
 
 

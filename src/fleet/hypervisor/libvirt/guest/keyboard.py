@@ -16,6 +16,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import Keyboard
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.guest.screen import require_no_transfer
 from fleet.hypervisor.libvirt.xml.display import has_display
 from fleet.model.display import NoScreen
 from fleet.model.driver_errors import HypervisorError, refused
@@ -90,10 +91,7 @@ def _listening_domain(link: LibvirtConnection, connection: Any, uuid: str) -> An
     domain = link.find(connection, uuid)
     if domain is None or not domain.isActive():
         raise refused("the guest does not run")
-    # libvirt would hold the key back until the migration has ended.
-    has_job = domain.controlInfo()[0] != libvirt.VIR_DOMAIN_CONTROL_OK
-    if has_job and domain.jobStats().get("operation") == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT:
-        raise refused("the guest is migrating; until that ends, only a viewer of its screen can type")
+    require_no_transfer(libvirt, domain)
     if domain.state()[0] != libvirt.VIR_DOMAIN_RUNNING:
         raise refused("the guest is paused, and takes no keys; start it")
     return domain

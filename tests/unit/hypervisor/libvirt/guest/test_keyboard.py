@@ -20,7 +20,6 @@ class Guest:
         connection = Mock(domainListGetStats=self._stats)
         self.link = Mock(call=lambda action, *_args, **_options: action(connection), find=lambda *_: self.domain)
         self.domain.state.return_value = [self.link.libvirt.VIR_DOMAIN_RUNNING]
-        self.domain.controlInfo.return_value = [self.link.libvirt.VIR_DOMAIN_CONTROL_OK]
 
     def monotonic(self):
         return self.now
@@ -58,7 +57,6 @@ def test_no_key_reaches_the_next_run_or_waits_for_a_migration(guest):
     guest.domain.ID.return_value = 2
     with pytest.raises(HypervisorError, match="started anew"):
         opened.press((30,), 40)
-    guest.domain.controlInfo.return_value = [libvirt.VIR_DOMAIN_CONTROL_JOB]
     guest.domain.jobStats.return_value = {"operation": libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT}
     with pytest.raises(HypervisorError, match="is migrating"):
         opened.press((30,), 40)
