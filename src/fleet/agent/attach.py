@@ -101,19 +101,16 @@ class Consoles:
             on_error.callback(self._vacate, seat)
             channel = self._open_channel(question["node_id"], question["session"], kind)
             on_error.callback(channel.close)
-            if not channel.send():  # the API has stopped waiting, so the open session must stay
-                raise SessionEnded(Ending.PEER_LOST)
-            for predecessor in predecessors:
-                predecessor.taken_over.set()
-            deadline = time.monotonic() + TAKE_OVER_SECONDS
-            for predecessor in predecessors:
-                predecessor.vacated.wait(max(0.0, deadline - time.monotonic()))
+            if kind is not SessionKind.SCREEN:
+                _take_over(predecessors, channel)
             if kind is SessionKind.KEYS and not all(other.vacated.is_set() for other in predecessors):
                 raise refused("another request is typing on this guest; try again when it has ended")
             session = self._open(seat, question)
             if isinstance(session, NoScreen):
                 return {"no_screen": session}
             on_error.callback(session.close)
+            if kind is SessionKind.SCREEN:  # QEMU serves two at once, so a refused viewer need not end the open screen
+                _take_over(predecessors, channel)
             threading.Thread(target=self._serve, args=(seat, channel, session), name="console", daemon=True).start()
             on_error.pop_all()
         return {}
@@ -167,3 +164,14 @@ class Consoles:
             channel.close(ending)
             session.close()
             self._vacate(seat)
+
+
+def _take_over(predecessors: list[_Seat], channel: ConsoleChannel) -> None:
+    """Ask the earlier sessions to end, and give them a moment for it."""
+    if not channel.send():  # the API has stopped waiting, so the open session must stay
+        raise SessionEnded(Ending.PEER_LOST)
+    for predecessor in predecessors:
+        predecessor.taken_over.set()
+    deadline = time.monotonic() + TAKE_OVER_SECONDS
+    for predecessor in predecessors:
+        predecessor.vacated.wait(max(0.0, deadline - time.monotonic()))

@@ -4,6 +4,7 @@ import json
 import random
 import re
 import socket
+import sqlite3
 import struct
 import subprocess
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -99,7 +100,8 @@ def test_only_owner_and_admin_see_it_and_nothing_of_it_is_stored(rig, tenant, na
     assert sorted(event["payload"].get("reason", "") for event in events) == ["", "", "port_closed", "taken_over"]
     of_redis = b"".join(path.read_bytes() for path in rig.redis.folder.rglob("*.aof"))
     assert b":answers:" in of_redis
-    of_ledger = b"".join(path.read_bytes() for path in rig.api.folder.glob("fleet.db*"))
+    with closing(sqlite3.connect(rig.api.folder / "fleet.db", SECONDS_MAX)) as ledger:
+        of_ledger = ledger.serialize()  # closing the file itself would drop this process's locks on it
     assert b"screen opened" in of_ledger
     assert not re.search(rb"secret-(keys|pixels)", of_redis + of_ledger + rig.api.log.read_bytes())
 
@@ -125,6 +127,16 @@ def test_refusal_says_why(rig, node, state, no_screen, words, cause):
     assert (problem["status"], problem.get("cause")) == (409, cause)
     assert words in problem["detail"]
     assert rig.audit(uuid, 0) == []
+
+
+def test_refused_viewer_leaves_the_open_screen_alone(rig, tenant):
+    uuid = rig.guest(tenant)
+    with rig.attach(tenant.token, uuid) as websocket, next_connection(rig, uuid) as qemu:
+        rig.driver.without_screen[uuid] = NoScreen.NO_VNC
+
+        assert rig.refusal(rig.admin.token, uuid)[0] == 409
+
+        assert_carries(websocket, qemu)
 
 
 def test_no_byte_passes_once_revocation_has_answered(rig, tenant, namespace):
