@@ -169,7 +169,8 @@ def create_app(
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
     app.state.open_screens = AttachedConsoles("screens open")
-    app.state.screen_rates = ScreenRates()
+    app.state.screen_input_rates = ScreenRates()  # apart, so that a busy picture does not delay the keys
+    app.state.screen_output_rates = ScreenRates()
     app.state.screenshots = ScreenRequests("requests for screenshots")
     app.state.typings = ScreenRequests("requests to type")
     return app

@@ -5,7 +5,7 @@ import json
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import anyio
 from anyio.to_thread import run_sync
@@ -40,21 +40,25 @@ CLOSINGS: Final = {
 MALFORMED: Final = (status.WS_1011_INTERNAL_ERROR, "the node's worker sent a malformed frame")
 
 
-class ConsoleRelay:
-    """Four tasks; the first that raises SessionEnded ends all. Redis calls run in the session's own threads.
+class ScreenPauses(NamedTuple):
+    """Each function gets the size of a frame, and returns seconds."""
 
-    A screen has `pause_after`, which gets the size of each frame of output, and returns seconds.
-    """
+    after_input: Callable[[int], float]
+    after_output: Callable[[int], float]
+
+
+class ConsoleRelay:
+    """Four tasks; the first that raises SessionEnded ends all. Redis calls run in the session's own threads."""
 
     def __init__(
         self,
         websocket: WebSocket,
         channel: ConsoleChannel,
         key_is_valid: Callable[[], bool],
-        pause_after: Callable[[int], float] | None = None,
+        pauses: ScreenPauses | None = None,  # None: a serial console
     ) -> None:
-        self._pause_after = pause_after
-        self._input_pace = Pace(0 if pause_after is None else SCREEN_BURST_SECONDS)
+        self._pauses = pauses
+        self._input_pace = Pace(0 if pauses is None else SCREEN_BURST_SECONDS)
         self._websocket = websocket
         self._channel = channel
         self._key_is_valid = key_is_valid
@@ -110,6 +114,8 @@ class ConsoleRelay:
                 part = data[: self._channel.room_bytes]
                 data = data[len(part) :]
                 await run_sync(self._channel.send, part, limiter=self._threads)
+                if self._pauses is not None:
+                    await anyio.sleep(self._pauses.after_input(len(part)))
             await anyio.sleep(self._input_pace.spend(MESSAGE_PAUSE_SECONDS))
 
     async def _read_node(self) -> None:
@@ -138,8 +144,8 @@ class ConsoleRelay:
             elif frame.payload:
                 await self._send({"type": "websocket.send", "bytes": frame.payload})
             if frame.payload:
-                if self._pause_after is not None:
-                    await anyio.sleep(self._pause_after(len(frame.payload)))
+                if self._pauses is not None:
+                    await anyio.sleep(self._pauses.after_output(len(frame.payload)))
                 await run_sync(self._channel.acknowledge, len(frame.payload), limiter=self._threads)
             if self._channel.bytes_delivered > reported_bytes:
                 reported_bytes = self._channel.bytes_delivered
