@@ -96,11 +96,15 @@ class WebScreen:
             self.press(command[count : count + 1] or "\n")
 
     def open_grub_prompt(self) -> None:
-        """The menu counts down from 30 s, and then shows an error. A space ends both."""
+        """The menu counts down from 30 s, and then shows an error. A space ends both.
+
+        Earlier spaces could fill the BIOS's buffer, which would then drop the next key.
+        """
 
         def menu_waits() -> bool:
-            self.press(" ")
             text = self.text()
+            if "automatically" in text or "any key" in text:
+                self.press(" ")
             return "for a command-line" in text and "automatically" not in text
 
         wait_until(menu_waits, seconds=WAIT_SECONDS, what="GRUB's menu", poll_seconds=READ_SECONDS)
