@@ -6,6 +6,7 @@ from tf.types import Unknown
 from fleet.client import Client
 from fleet.model.errors import InvalidRequest
 from fleet.terraform.instance_arguments import request_body
+from fleet.terraform.problems import Problem
 from tests.provision import OPENTOFU, required
 from tests.support.guests.discs import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
@@ -60,6 +61,37 @@ def test_first_disc_is_an_update_that_brings_drives(cdroms, drives):
 def test_other_firmware_or_seed_is_an_error_and_no_replacement(change):
     with pytest.raises(InvalidRequest, match="an existing instance cannot change"):
         INSTANCE.plan_update(stored() | PLAIN, config(**change))
+
+
+@pytest.mark.parametrize("change", [{"ssh_keys": [KEY]}, {"user_data": "#cloud-config"}])
+def test_installed_system_is_replaced_only_for_an_image_or_a_snapshot(change):
+    prior = stored() | PLAIN | {"drives": True, "seed": False, "user_data": ""}
+
+    with pytest.raises(Problem, match="would delete its system"):
+        INSTANCE.plan_update(prior, config(**change))
+    for source in ({"image": "debian"}, {"image": Unknown}, {"snapshot": "monday"}):
+        assert INSTANCE.plan_update(prior, config(**change, **source)).replaced_by
+    assert INSTANCE.plan_update(prior | {"image": "debian"}, config(**change)).replaced_by
+
+
+@pytest.mark.parametrize(
+    ("given", "field"),
+    [
+        ({"cdroms": ["installer"]}, "disk_gb"),
+        ({"cdroms": ["installer"], "disk_gb": 2, "ssh_keys": [KEY]}, "ssh_keys"),
+        ({"image": "debian", "seed": False, "user_data": "#cloud-config"}, "user_data"),
+    ],
+)
+def test_create_that_cannot_work_fails_before_a_replacement_destroys(given, field):
+    with pytest.raises(InvalidRequest, match=f"^{field}: "):
+        INSTANCE.plan_create(config(**given))
+
+
+@pytest.mark.parametrize("given", [{"seed": True}, {"image": "debian"}, {"image": Unknown}])
+def test_guest_with_a_disc_and_a_seed_takes_keys(given):
+    plan = INSTANCE.plan_create(config(cdroms=["tools"], disk_gb=2, ssh_keys=[KEY], **given))
+
+    assert plan.state["ssh_keys"] == [KEY]
 
 
 def test_check_names_the_argument_and_waits_for_an_unknown_image():

@@ -78,6 +78,7 @@ class InstanceResource(FleetResource):
 
     def plan_create(self, config: State) -> Plan:
         instance_arguments.check(config, InstanceRequest)
+        virtual_hardware.check_create(config)
         plan = super().plan_create(config)
         plan.state["unrecorded"] = []
         return plan
@@ -92,6 +93,7 @@ class InstanceResource(FleetResource):
         if plan.replaced_by:
             action = f"replace it for its new {', '.join(plan.replaced_by)}"
             protection.require_unprotected(self.connection, prior, action)
+            virtual_hardware.require_replaceable(prior, plan)
         if plan.replaced_by and self.connection.is_applying():
             raise Problem(
                 f"instance {prior['name']} must be replaced for its new {', '.join(plan.replaced_by)}",
@@ -132,7 +134,7 @@ class InstanceResource(FleetResource):
         if argument.name == "data_disks" and _are_known(prior["data_disks"], config["data_disks"]):
             present = data_disks.disks_of(prior["data_disks"])
             return data_disks.wanted_disks(config["data_disks"], present) != present
-        if argument.name == "arch" and config["arch"] is None and not prior["image"] and prior["drives"]:
+        if argument.name == "arch" and config["arch"] is None and virtual_hardware.has_blank_disk(prior):
             return False  # an import has read it, and it came from the first disc
         is_changed = super().is_changed(argument, prior, config)
         if is_changed and argument.name == "firmware" and not prior["firmware"]:

@@ -11,6 +11,8 @@ from tf.types import Unknown
 from fleet.model.input_errors import invalid
 from fleet.model.virtual_hardware import VirtualHardware, without_empty_end
 from fleet.terraform.attributes import BOOLEAN, TEXT, TEXTS, Argument, Change, State, is_known
+from fleet.terraform.problems import Problem, program
+from fleet.terraform.resource import Plan
 
 
 def discs_of(cdroms: Sequence[str | None]) -> list[str]:
@@ -29,11 +31,39 @@ FIELDS: Final = (
     Argument("drives", BOOLEAN, Change.IN_PLACE, "Two CD-ROM drives; a disc implies them", Unknown),
 )
 ARGUMENTS: Final = (CDROMS, *FIELDS)
+_ROOT_SOURCES: Final = ("image", "snapshot")
 
 
 def check(config: Mapping[str, Any]) -> None:
     if config.get("drives") is False and _has_disc(config.get("cdroms")):
         raise invalid("drives", "cannot be false while cdroms names a disc")
+
+
+def check_create(config: Mapping[str, Any]) -> None:
+    """The API refuses these too, but a replacement has destroyed the old instance by then."""
+    has_drives = config["drives"] is True or _has_disc(config["cdroms"])
+    begins_blank = has_drives and not any(config[name] for name in _ROOT_SOURCES)
+    if begins_blank and config["disk_gb"] is None:
+        raise invalid("disk_gb", "is required without an image: it is the size of the blank disk")
+    lacks_seed = config["seed"] is False or (config["seed"] is None and begins_blank)
+    for name in ("ssh_keys", "user_data"):
+        if lacks_seed and is_known(config[name]) and config[name]:
+            raise invalid(name, "cannot reach a guest without a cloud-init seed; remove it, or set seed = true")
+
+
+def require_replaceable(prior: State, plan: Plan) -> None:
+    """Only another image or snapshot shows that a system which was installed by hand is meant to go."""
+    has_new_source = any(argument.name in _ROOT_SOURCES and plan.state[argument.name] for argument in plan.changed)
+    if has_blank_disk(prior) and not has_new_source:
+        raise Problem(
+            f"replacing instance {prior['name']} for its new {', '.join(plan.replaced_by)} would delete its system",
+            "That was installed from a disc, and no image can rebuild it.",
+            f"Take the change back, or have the instance replaced: {program()} taint ADDRESS",
+        )
+
+
+def has_blank_disk(state: State) -> bool:
+    return not state["image"] and bool(state["drives"])
 
 
 def requested(values: Mapping[str, Any]) -> dict[str, Any]:
