@@ -18,6 +18,7 @@ from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FleetError, OperationLeaseLost
+from fleet.model.image import Image
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LEASE_SECONDS, LeasedOperation, WorkResult
 from fleet.model.progress import ProgressReport
@@ -300,15 +301,18 @@ class OperationAttempt:
         return POLL_SECONDS * max(1.0, len(alike) / POLLING_OPERATIONS)
 
     def fetch_image(self, spec: DomainSpec) -> None:
-        """Download the image, if the node lacks it. The operation has no slot meanwhile."""
+        if spec.needed_image is not None and self.driver.needs_image(spec):
+            self.download(spec.needed_image)
+
+    def download(self, image: Image) -> None:
+        """Put an image into the node's cache, unless that has it. The operation has no slot meanwhile."""
 
         def cancelled() -> bool:
             self.worker.free_slot()  # a driver asks only while it waits
             return self.cancelled()
 
-        if spec.needed_image is not None and self.driver.needs_image(spec):
-            self.driver.fetch_image(spec.needed_image, self.progress, cancelled)
-            self.take_slot()
+        self.driver.fetch_image(image, self.progress, cancelled)
+        self.take_slot()
 
     def take_slot(self) -> None:
         """Call this after a wait and before a guest starts. Else all that waited for one image would start at once."""

@@ -14,19 +14,12 @@ from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.image import Image
 from fleet.services.operations.boot import missing_discs
 
-PATIENCE_SECONDS: Final = 120.0  # for all discs of a guest that can boot without them
+PATIENCE_SECONDS: Final = 120.0  # for all discs of a guest that waits for its boot
 
 
 def fetch(attempt: OperationAttempt, *discs: Image | None) -> None:
-    """The operation has no slot while it waits."""
-
-    def cancelled() -> bool:
-        attempt.worker.free_slot()  # a driver asks only while it waits
-        return attempt.cancelled()
-
     for disc in filter(None, discs):
-        attempt.driver.fetch_image(disc, attempt.progress, cancelled)
-        attempt.take_slot()
+        attempt.download(disc)
 
 
 def fetch_for_running_guest(attempt: OperationAttempt, spec: DomainSpec) -> None:
@@ -43,9 +36,11 @@ def fetch_for_running_guest(attempt: OperationAttempt, spec: DomainSpec) -> None
             ) from error
 
 
-def fetch_or_eject(attempt: OperationAttempt, spec: DomainSpec) -> DomainSpec:
+def fetch_or_eject(attempt: OperationAttempt, spec: DomainSpec, seconds: float = PATIENCE_SECONDS) -> DomainSpec:
     """Return `spec` with the discs that the node has."""
-    deadline = attempt.worker.monotonic() + PATIENCE_SECONDS
+    if not any(spec.discs):
+        return spec
+    deadline = attempt.worker.monotonic() + seconds
     has_waited = False
 
     def gives_up() -> bool:
@@ -65,7 +60,7 @@ def fetch_or_eject(attempt: OperationAttempt, spec: DomainSpec) -> DomainSpec:
             if error.fault is Fault.CANCELLED:
                 if attempt.is_interrupted():
                     raise
-                problem = f"its download did not end within {PATIENCE_SECONDS:g} s"
+                problem = f"its download did not end within {seconds:g} s"
             attempt.call(missing_discs.eject, drive, disc.id, problem)
             spec = spec.with_disc(drive, None)
     if has_waited:

@@ -4,6 +4,7 @@ Each worker checks only its own domains. The source knows whether the guest has 
 arrived. So the guest's location is certain even after a lost answer or a crash.
 """
 
+import math
 from base64 import b64decode
 from contextlib import suppress
 
@@ -50,7 +51,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         if job.running or job.sleeping:
             discs.fetch_for_running_guest(attempt, spec)
         else:
-            discs.fetch_or_eject(attempt, spec)
+            discs.fetch_or_eject(attempt, spec, math.inf)  # no boot waits, so a slow download costs no disc
         buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables or attempt.driver.has_local_variables(spec.uuid, spec.pool):
             variables = attempt.call(migrate.variables)
