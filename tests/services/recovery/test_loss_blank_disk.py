@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.ledger.records import images
+from fleet.ledger.records import images, operations
 from fleet.ledger.updates import take_record
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.image import Firmware
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import KEEP_DISKS
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.audit.revival import Order, revive_guests
 from fleet.services.operations.creation.recreate import recreate
@@ -110,7 +112,7 @@ def test_unreported_guest_restarts_from_its_shared_disk(site, specs):
     assert (files.contents, specs[-1].reuses_disk) == ({("nfs", "root"): "installed"}, True)
 
 
-def test_guest_that_an_evacuation_may_have_booted_gets_no_third_disk(site):
+def test_guest_that_an_evacuation_may_have_booted_keeps_that_disk(site):
     made = accepted(site)
     task = site.step(site.evacuate())
     (move,) = task.moves
@@ -121,6 +123,8 @@ def test_guest_that_an_evacuation_may_have_booted_gets_no_third_disk(site):
     site.run(site.evacuate())
 
     assert (site.instance(made.uuid).state, site.homes(made.uuid)) == ("lost", [move.destination])
+    clean_ups = [queued for queued in operations.listing(site.db, 99) if queued.kind is OperationKind.CLEAN]
+    assert [clean_up.step for clean_up in clean_ups] == [KEEP_DISKS]
 
 
 def test_failed_first_attempt_goes_to_another_node(site):
