@@ -166,7 +166,7 @@ def test_killed_galera_member_is_lost():
 @pytest.mark.system
 @pytest.mark.usefixtures("patient_reads")
 def test_api_lists_a_stall_that_no_reconciler_could_store(monkeypatch):
-    monkeypatch.setattr(control_plane, "redis", lambda _url: Check(subject="redis", summary="well"))
+    monkeypatch.setattr(control_plane, "redis", lambda _url, _names: Check(subject="redis", summary="well"))
     with GaleraCluster() as cluster:
         name = cluster.create_database()
         with closing(Database(cluster.url(name))) as db:

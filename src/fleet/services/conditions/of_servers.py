@@ -15,9 +15,10 @@ from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
 from fleet.model.fence_devices import FenceDevice
 from fleet.queue import redundancy
 from fleet.queue.connection import connect, ping
-from fleet.services.conditions import host_names, planned
+from fleet.services.conditions import planned
 from fleet.services.conditions.probes import Probe
 from fleet.services.monitoring.status.control_plane import SKEW_SECONDS_MAX
+from fleet.services.monitoring.status.host_names import NO_NAMES, HostNames
 
 SKEW_BEGINS_SECONDS: Final = 2 * SKEW_SECONDS_MAX
 
@@ -37,12 +38,12 @@ def database_probe(db: Database, devices: Mapping[str, FenceDevice]) -> Probe:
         Kind.DATABASE_SERVER_LOST,
         Kind.GALERA_CLOCK_SKEW,
     }
-    return Probe(kinds, partial(host_names.named, partial(_find_database, db, devices), devices))
+    return Probe(kinds, partial(_find_database, db, devices))
 
 
 def redis_probe(db: Database, redis_url: str, devices: Mapping[str, FenceDevice]) -> Probe:
     find = partial(_find_redis, db, redis_url, devices)
-    return Probe({Kind.REDIS_SERVER_LOST, Kind.REDIS_SENTINEL_LOST}, partial(host_names.named, find, devices))
+    return Probe({Kind.REDIS_SERVER_LOST, Kind.REDIS_SENTINEL_LOST}, find)
 
 
 def _find_database(db: Database, devices: Mapping[str, FenceDevice]) -> Iterator[Condition]:
@@ -52,32 +53,33 @@ def _find_database(db: Database, devices: Mapping[str, FenceDevice]) -> Iterator
     if not any(states.values()):
         raise DatabaseUnavailable("no database server answers")
     members = replication.members_of(states)
-    found_stalls = stalls(states)
+    names = HostNames.of(devices)
+    found_stalls = stalls(states, names)
     yield from found_stalls
     stalling = {stall.object for stall in found_stalls}
     kind = Kind.GALERA_MEMBER_LOST if members else Kind.DATABASE_SERVER_LOST
     unwell = [address for address, state in states.items() if not replication.is_well(state)]
     yield from _losses(db, devices, [(kind, address) for address in unwell if address not in stalling])
-    yield from (_kill(address) for address, member in members.items() if member.was_killed)
-    yield from _skewed_clocks(db, members)
+    yield from (_kill(address, names) for address, member in members.items() if member.was_killed)
+    yield from _skewed_clocks(db, members, names)
 
 
-def find_stalls(db: Database) -> list[Condition]:
+def find_stalls(db: Database, names: HostNames = NO_NAMES) -> list[Condition]:
     """A stalled cluster cannot store its condition, so the API and the outage watch ask the servers themselves."""
-    return stalls(replication.read(db.urls)) if len(db.urls) > 1 else []
+    return stalls(replication.read(db.urls), names) if len(db.urls) > 1 else []
 
 
-def stalls(states: Mapping[str, State]) -> list[Condition]:
+def stalls(states: Mapping[str, State], names: HostNames = NO_NAMES) -> list[Condition]:
     members = replication.members_of(states)
     stalling = [address for address, member in members.items() if member.stalls_cluster]
     if not stalling and any(member.is_paused for member in members.values()):
-        return [_stall("")]
-    return [_stall(address) for address in stalling]
+        return [_stall("", names)]
+    return [_stall(address, names) for address in stalling]
 
 
-def _stall(address: str) -> Condition:
+def _stall(address: str, names: HostNames) -> Condition:
     """Without an address, the member that has asked for the pause does not answer."""
-    subject = f"The Galera member {address}" if address else "A Galera member that does not answer"
+    subject = f"The Galera member {names.server(address)}" if address else "A Galera member that does not answer"
     return Condition(
         kind=Kind.GALERA_STALLED,
         key=address,
@@ -89,19 +91,20 @@ def _stall(address: str) -> Condition:
     )
 
 
-def _kill(address: str) -> Condition:
+def _kill(address: str, names: HostNames) -> Condition:
     return Condition(
         kind=Kind.GALERA_MEMBER_KILLED,
         key=address,
         severity=Severity.WARNING,
         object=address,
-        sentence=f"The Galera member {address} held up all writes, so its watchdog killed it. It has started again.",
+        sentence=f"The Galera member {names.server(address)} held up all writes, so its watchdog killed it. "
+        "It has started again.",
         next_step="On its host, `journalctl -u sf-galera-watchdog` gives the cause, and `dmesg` shows a failing disk. "
         "After the repair, `systemctl restart sf-galera-watchdog` ends this condition.",
     )
 
 
-def _skewed_clocks(db: Database, members: Mapping[str, Member]) -> Iterator[Condition]:
+def _skewed_clocks(db: Database, members: Mapping[str, Member], names: HostNames) -> Iterator[Condition]:
     for address, seconds in replication.clock_skews(members).items():
         if seconds <= SKEW_SECONDS_MAX:
             continue
@@ -110,7 +113,8 @@ def _skewed_clocks(db: Database, members: Mapping[str, Member]) -> Iterator[Cond
             key=address,
             severity=Severity.WARNING,
             object=address,
-            sentence=f"The clock of the Galera member {address} differs from the others by more than a second.",
+            sentence=f"The clock of the Galera member {names.server(address)} differs from the others "
+            "by more than a second.",
             next_step="Run `timedatectl` on its host, and repair the time service.",
         )
         if seconds > SKEW_BEGINS_SECONDS or skew.id in conditions.present(db):
@@ -136,6 +140,7 @@ def _losses(db: Database, devices: Mapping[str, FenceDevice], lost: list[tuple[K
     if not lost:
         return []
     taken_out = planned.hosts_taken_out(db, devices, {replication.host_of(address) for _, address in lost})
+    names = HostNames.of(devices)
     losses = []
     for kind, address in lost:
         sentence, unit = _LOSSES[kind]
@@ -145,7 +150,7 @@ def _losses(db: Database, devices: Mapping[str, FenceDevice], lost: list[tuple[K
                 key=address,
                 severity=Severity.WARNING,
                 object=address,
-                sentence=sentence.format(address),
+                sentence=sentence.format(names.server(address)),
                 next_step=f"Check that its host is up. There, `journalctl -u {unit}` gives the cause.",
                 is_planned=replication.host_of(address) in taken_out,
             )

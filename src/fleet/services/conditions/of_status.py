@@ -11,8 +11,8 @@ from fleet.model.condition import Condition, ConditionKind, Severity, as_sentenc
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.maintenance import IN_WAVE
 from fleet.services.base.context import Context
-from fleet.services.conditions import host_names
 from fleet.services.conditions.probes import Probe
+from fleet.services.monitoring.status.host_names import HostNames
 from fleet.services.monitoring.status.report import StatusReader
 
 PAUSE_SECONDS: Final = 30.0
@@ -22,8 +22,8 @@ _OF_RUNNING_GUESTS: Final = frozenset({"storage", "fencing", "room"})
 
 
 def probe(ctx: Context, devices: Mapping[str, FenceDevice]) -> Probe:
-    find = partial(_find, ctx, StatusReader(ctx))
-    return Probe({ConditionKind.CANNOT_LOSE_HOST}, partial(host_names.named, find, devices), PAUSE_SECONDS)
+    find = partial(_find, ctx, StatusReader(ctx, names=HostNames.of(devices)))
+    return Probe({ConditionKind.CANNOT_LOSE_HOST}, find, PAUSE_SECONDS)
 
 
 def _find(ctx: Context, reader: StatusReader) -> Iterator[Condition]:

@@ -13,8 +13,9 @@ from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.model.fence_devices import FenceDevice
 from fleet.services.base.context import Context
 from fleet.services.base.daemon import DaemonContext
-from fleet.services.conditions import catalogue, host_names, of_servers
+from fleet.services.conditions import catalogue, of_servers
 from fleet.services.conditions.probes import Prober
+from fleet.services.monitoring.status.host_names import HostNames
 from fleet.services.notifications import own_troubles
 from fleet.services.notifications.courier import Courier
 from fleet.services.notifications.heartbeat import Heartbeat, Part
@@ -40,7 +41,7 @@ def start_outage_watch(
         host=settings.node_name,
         targets=file.targets,
         commit=partial(reconcilers.mark_notifying, db, settings.node_name),
-        find_stalls=partial(host_names.named, partial(of_servers.find_stalls, db), devices),
+        find_stalls=partial(of_servers.find_stalls, db, HostNames.of(devices)),
         state_file=Path(folder, "database-outage.json") if folder else None,
         now_us=now_us,
     )

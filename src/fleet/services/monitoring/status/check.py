@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from fleet.services.monitoring.status.host_names import HostNames
 from fleet.services.tasks.steps import listed
 
 Subject = Literal["database", "redis", "api", "reconciler", "storage", "fencing", "room", "backups"]
@@ -28,11 +29,11 @@ class Check:
         return not self.problems
 
 
-def needed_hosts(reasons: Mapping[str, str | None], next_step: str) -> list[Problem]:
+def needed_hosts(reasons: Mapping[str, str | None], next_step: str, names: HostNames) -> list[Problem]:
     """`reasons` says for each host why a service would stop without it. All share one next step."""
     hosts_by_reason = defaultdict(list)
     for host, reason in sorted(reasons.items()):
         if reason is not None:
-            hosts_by_reason[reason].append(host)
+            hosts_by_reason[reason].append(names.host(host))
     parts = [f"it needs {listed(hosts)}: {reason}" for reason, hosts in hosts_by_reason.items()]
     return [Problem("; ".join(parts), next_step)] if parts else []

@@ -19,6 +19,7 @@ from fleet.queue.connection import connect
 from fleet.services.fencing.service_watch import ApiProbe
 from fleet.services.monitoring.attention import Attention
 from fleet.services.monitoring.status.check import Check, Problem, needed_hosts
+from fleet.services.monitoring.status.host_names import HostNames
 from fleet.services.tasks.steps import listed
 
 SKEW_SECONDS_MAX: Final = 1  # as in the alert FleetGaleraClockSkew
@@ -31,13 +32,13 @@ def database_states(db: Database) -> Mapping[str, State]:
     return {} if db.is_sqlite else replication.read(db.urls)
 
 
-def database_servers(states: Mapping[str, State]) -> Check:
+def database_servers(states: Mapping[str, State], names: HostNames) -> Check:
     if not states:
         problem = Problem("the ledger is a file on one host", "install fleet with MariaDB Galera on three hosts")
         return Check(subject="database", summary="SQLite", problems=[problem])
     reasons = {host: replication.why_stops_without(states, host) for host in map(replication.host_of, states)}
     members = replication.members_of(states)
-    unwell = [address for address, state in states.items() if not replication.is_well(state)]
+    unwell = [names.server(address) for address, state in states.items() if not replication.is_well(state)]
     if members:
         summary = f"Galera; members that serve: {len(states) - len(unwell)} of {len(states)}"
         next_step = "run writable members of one cluster on three hosts, and name them all in DATABASE_URL"
@@ -50,15 +51,15 @@ def database_servers(states: Mapping[str, State]) -> Check:
         next_step = f"bring back {listed(unwell)}; `journalctl -u mariadb` there gives the cause"
     for address, seconds in replication.clock_skews(members).items():
         if seconds > SKEW_SECONDS_MAX:
-            notes.append(f"the clock of {address} is {seconds:.0f} s off; check `timedatectl` there")
-    return Check(subject="database", summary=summary, problems=needed_hosts(reasons, next_step), notes=notes)
+            notes.append(f"the clock of {names.server(address)} is {seconds:.0f} s off; check `timedatectl` there")
+    return Check(subject="database", summary=summary, problems=needed_hosts(reasons, next_step, names), notes=notes)
 
 
-def redis(url: str) -> Check:
+def redis(url: str, names: HostNames) -> Check:
     with closing(connect(url)) as client:
         found = redundancy.read(client)
     reasons = {host: redundancy.why_stops_without(found, host) for host in found.hosts}
-    silent = [f"{address.host}:{address.port}" for address, view in found.sentinels.items() if view is None]
+    silent = [names.server(f"{host}:{port}") for (host, port), view in found.sentinels.items() if view is None]
     total = len(found.sentinels)
     next_step = "check `systemctl status redis-server redis-sentinel` on each Redis host, then run `site.yml`"
     if len(found.hosts) < MAJORITY_HOSTS_MIN:
@@ -68,7 +69,7 @@ def redis(url: str) -> Check:
     return Check(
         subject="redis",
         summary="one server" if found.only_server else f"sentinels that answer: {total - len(silent)} of {total}",
-        problems=needed_hosts(reasons, next_step),
+        problems=needed_hosts(reasons, next_step, names),
         notes=[f"no answer from {listed(silent)}"] if silent else [],
     )
 

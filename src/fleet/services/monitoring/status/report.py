@@ -13,6 +13,7 @@ from fleet.services.monitoring import attention, expiring, overview
 from fleet.services.monitoring.attention import Attention
 from fleet.services.monitoring.status import control_plane, restarts, survey
 from fleet.services.monitoring.status.check import Check
+from fleet.services.monitoring.status.host_names import NO_NAMES, HostNames
 from fleet.services.monitoring.status.survey import Survey
 
 
@@ -30,9 +31,12 @@ class Status:
 class StatusReader:
     """Keep one for each process, and call it from one thread at a time: it remembers the survey of a large fleet."""
 
-    def __init__(self, ctx: Context, certificate_expiry: Callable[[], int | None] = lambda: None) -> None:
+    def __init__(
+        self, ctx: Context, certificate_expiry: Callable[[], int | None] = lambda: None, names: HostNames = NO_NAMES
+    ) -> None:
         self._ctx = ctx
         self._certificate_expiry = certificate_expiry
+        self._names = names
         self._survey = Survey()
         self._survey_due = -math.inf
 
@@ -43,7 +47,7 @@ class StatusReader:
         with ThreadPoolExecutor(thread_name_prefix="status") as threads:
             servers = threads.submit(control_plane.database_states, db)
             probes = [
-                threads.submit(control_plane.redis, ctx.settings.redis_url),
+                threads.submit(control_plane.redis, ctx.settings.redis_url, self._names),
                 threads.submit(control_plane.api, ctx.settings.api_urls, ctx.settings.api_ca_file),
             ]
             served = expiring.of_api(ctx.settings.node_name, self._certificate_expiry())
@@ -51,7 +55,7 @@ class StatusReader:
             self._renew_survey()
         states = servers.result()
         checks = [
-            control_plane.database_servers(states),
+            control_plane.database_servers(states, self._names),
             *(probe.result() for probe in probes),
             control_plane.reconciler(db, troubles),
             restarts.storage(self._survey),
