@@ -37,10 +37,11 @@ _log = get_logger(__name__)
 @dataclass(frozen=True, slots=True)
 class Questions:
     client: redis.Redis  # must allow blocking calls
+    answer_seconds: int = ANSWER_SECONDS
 
     def ask(self, node_id: int, question: Message) -> Message:
         """A question that takes long names its own `answer_seconds`."""
-        seconds = question.get("answer_seconds", ANSWER_SECONDS)
+        seconds = question.get("answer_seconds", self.answer_seconds)
         key = f"{queue_name(node_id)}:answers:{uuid4()}"
         with suppress(redis.RedisError):  # drops an idle connection to a former primary, dead or demoted
             require_primary(self.client, self.client.execute_command("HELLO"))  # type: ignore[no-untyped-call]

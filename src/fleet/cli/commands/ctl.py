@@ -41,6 +41,7 @@ app.add_typer(offsite_commands, name="offsite", help="Copy snapshots, images and
 AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
 OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")
 WAKE_SECONDS_MAX: Final = 5
+ANSWER_SECONDS: Final = 20  # a busy node must not look silent, and these commands hold no lease and no place in the API
 KEY: Final = Argument(help="A cluster-wide key")
 Key = Annotated[str, KEY]
 Value = Annotated[str, Argument(help="The new value")]
@@ -586,5 +587,6 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     with open_database(config) as database, connect(url, blocking=True) as client:
         wake = Wake(WakeUps(client))
         configuration = Configuration(database, time.monotonic)
-        yield ControlContext(database, configuration, Questions(client).ask, wake, lambda: str(uuid4()))
+        questions = Questions(client, ANSWER_SECONDS)
+        yield ControlContext(database, configuration, questions.ask, wake, lambda: str(uuid4()))
         wake.flush(WAKE_SECONDS_MAX)
