@@ -100,13 +100,14 @@ class Probe:
             maps.append(_usable_data_pool(dump, data_pool))
         if maps != self._maps or time.monotonic() >= self._survey_at:
             self._survey(identity, maps)
+        elif self.has_undeletable:  # its warning should end soon after the purge, which any node may have made
+            with suppress(OSError):  # a long listing must not take the pool offline
+                self._list_images()
         self._map_at = time.monotonic() + MAP_SECONDS
 
     def _survey(self, identity: str, maps: list[PoolMap]) -> None:
         try:
-            images = list(filter(None, map(GuestImage.parse, self._images.names(anew=True))))
-            self.has_guests = bool(images)
-            self.has_undeletable = any(image.suffix.startswith(AsideReason.UNDELETABLE) for image in images)
+            self._list_images()
             if not maps[0].is_full:
                 # `rbd rm` passes through the trash, and cannot create this object once the pool is full.
                 with suppress(FileExistsError):
@@ -124,6 +125,11 @@ class Probe:
         )
         self._maps = maps
         self._survey_at = time.monotonic() + SURVEY_SECONDS
+
+    def _list_images(self) -> None:
+        images = list(filter(None, map(GuestImage.parse, self._images.names(anew=True))))
+        self.has_guests = bool(images)
+        self.has_undeletable = any(image.suffix.startswith(AsideReason.UNDELETABLE) for image in images)
 
     def _finds_mirrored_disk(self) -> bool:
         names = mirrored_names(self._ceph, self._images.ceph_pool)

@@ -33,3 +33,25 @@ def test_nodes_write_the_same_object_until_a_write_fails(monkeypatch):
     calls_of_newer.side_effect = None
     newer._write()
     assert calls_of_newer.call_args == calls_of_older.call_args
+
+
+def test_purge_of_an_undeletable_leftover_is_noticed_before_the_next_survey(monkeypatch):
+    monkeypatch.setattr(probe, "time", Mock(monotonic=lambda: 0))
+    monkeypatch.setattr(probe, "pool_map_of", Mock())
+    monkeypatch.setattr(probe, "read_data_pool", lambda images: "vms")
+    monkeypatch.setattr(probe, "mirrored_names", lambda ceph, pool: [])
+    monkeypatch.setattr(probe, "osds_of_rule", lambda dump, rule: {0})
+    monkeypatch.setattr(probe.Probe, "_checked_identity", lambda self, pool_map: "identity")
+    images = Mock(ceph_pool="vms", prefix="fleet.")
+    watcher = probe.Probe("vms", images, "id", Mock())
+    images.names.return_value = ["00000000-0000-0000-0000-000000000001.aside.undeletable-1.disk"]
+    watcher._follow_maps()
+    assert watcher.has_undeletable
+
+    images.names.return_value = []
+    watcher._follow_maps()
+    assert not watcher.has_undeletable
+
+    images.names.reset_mock()
+    watcher._follow_maps()
+    images.names.assert_not_called()
