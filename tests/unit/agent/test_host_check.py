@@ -162,3 +162,9 @@ def test_command_goes_on_without_libvirt_and_api(tmp_path, capsys):
     verdicts = {item["check"]: item["verdict"] for item in json.loads(capsys.readouterr().out)["items"]}
     assert (code, verdicts["libvirt"], verdicts["kvm"], verdicts["locking"]) == (1, "failed", "skipped", "ok")
     assert verdicts["ksm"] in {"ok", "warning"}
+
+
+def test_skipped_locking_speaks_only_of_the_default_pool(tmp_path):
+    *_, locking = storage_check.check_storage(tmp_path, None, is_shared=False)
+    assert locking.verdict is Verdict.SKIPPED
+    assert locking.found.endswith("no other node uses INSTANCES_PATH")

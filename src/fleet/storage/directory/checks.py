@@ -50,7 +50,7 @@ def check_storage(
     if is_shared:
         yield _check_locks(folder)
     else:
-        yield Finding("locking", Verdict.SKIPPED, "NODE_STORAGE is empty, so the disks are local")
+        yield Finding("locking", Verdict.SKIPPED, "NODE_STORAGE is empty, so no other node uses INSTANCES_PATH")
 
 
 def check_further_pool(pool: Pool, qemu: QemuUser | None) -> Iterator[Finding]:
