@@ -151,3 +151,9 @@ def test_a_conflict_of_two_fields_names_both_options() -> None:
     problem = invalid("dedicated", "cannot be combined with max_cpus")
 
     assert message_of(problem, "/instances", {}) == "--dedicated: cannot be combined with --max-cpus"
+
+
+@pytest.mark.parametrize("prefix", ["", "second_"])
+@pytest.mark.parametrize("setting", ["subnet", "gateway", "range"])
+def test_both_subnets_of_a_network_have_the_same_options(prefix: str, setting: str) -> None:
+    assert message_of(invalid(prefix + setting, "is wrong"), "/networks", {}) == f"--{setting}: is wrong"

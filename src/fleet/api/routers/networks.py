@@ -51,7 +51,7 @@ class NetworkAnswer(ResponseModel):
     addresses_total: int | None = source(
         "room.total", None, "of the range with fewer free ones, without servers and exclusions; null without a range"
     )
-    addresses_used: int | None = source("room.used", None)
+    addresses_used: int | None = source("room.used", None, "of `addresses_total`, so without a guest that is a server")
     addresses_free: int | None = source("room.free", None)
     created_at: Timestamp
     warnings: list[str]
