@@ -3,19 +3,22 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from fleet.model.pause_causes import pause_cause
 from fleet.names import qualified
 
 PAUSE_ADVICE: Final = {
-    "io_error": "Its node cannot write its disk, which is usually full. When there is room, resume it: {start}",
-    "suspended": "The guest has suspended itself to memory. Wake it: {start}",
-    "panicked": "Its kernel has panicked. Boot it again: {start}",
-    "shutting_down": "The guest has powered off, but its process does not end. Boot it again: {start}",
+    "io_error": "When there is room, resume it",
+    "suspended": "Wake it",
+    "panicked": "Boot it again",
+    "shutting_down": "Boot it again",
 }
 
 
 def describe_state(instance: Mapping[str, Any]) -> str:
-    """Return, for example, `paused (io_error)` or `running (node missing)`."""
+    """Return, for example, `paused (io_error)`, `stopped (failed)` or `running (node missing)`."""
     marks = []
+    if instance["state"] == "stopped" and instance.get("error"):  # such as a crash
+        marks.append("failed")
     if instance.get("pause_reason"):
         marks.append(instance["pause_reason"])
     if instance.get("panicked"):
@@ -40,9 +43,10 @@ def state_advice(instance: Mapping[str, Any]) -> str | None:
     if instance.get("offline_networks"):
         return f"Network {', '.join(instance['offline_networks'])} has no carrier on its node."
     if instance.get("pause_reason"):
-        advice = PAUSE_ADVICE.get(instance["pause_reason"], "Resume it: {start}")
+        reason = instance["pause_reason"]
+        advice = PAUSE_ADVICE.get(reason, "Resume it")
         full_name = qualified(instance["namespace"], instance["name"])
-        return advice.format(start=f"fleet instance start {full_name}")
+        return f"The guest is paused: {pause_cause(reason)}. {advice}: fleet instance start {full_name}"
     if instance.get("panicked"):
         full_name = qualified(instance["namespace"], instance["name"])
         return f"Its kernel has panicked. Unless it reboots by itself: fleet instance reboot {full_name} --hard"

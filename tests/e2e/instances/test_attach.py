@@ -240,7 +240,7 @@ def test_paused_guest_is_attached_with_the_reason_for_its_silence_and_another_es
     command, *rest = rig.command(uuid)
 
     with Terminal([*command, "--escape", "ctrl-x"], *rest) as terminal:
-        terminal.expect(b"which is paused (user); Ctrl-X ends the connection\r\nResume it: fleet instance start")
+        terminal.expect(b"which is paused (user); Ctrl-X ends the connection\r\nThe guest is paused: somebody")
         terminal.press(ESCAPE + b"a")
         terminal.expect(ESCAPE + b"A")
         terminal.press(b"\x18")

@@ -251,3 +251,10 @@ def test_page_begins_with_the_login_and_the_list_has_the_load(served, admin, pag
     for unknown in ({"virtual_hardware": {"seed": False}}, {"origin": "adopted"}, {"ssh_keys": [], "snapshot": "s"}):
         assert login(**reported, image="tiny", **unknown) == "fleet knows of no login. Use the screen."
     assert login(**reported, state="stopped") == "The guest is not running."
+
+
+def test_crashed_guest_is_marked(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+    guest = "{state: 'stopped', error: 'guest crashed'}"
+    marks = f"module.stateBadges({guest}).filter(Boolean).map((badge) => badge.textContent)"
+    assert in_module(page, "ui/state.js", marks) == ["stopped", "failed"]

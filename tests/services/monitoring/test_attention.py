@@ -239,6 +239,22 @@ def test_broken_network_reaches_the_admin_until_it_is_repaired(db, node, lease, 
     assert (messages.count("node network broken"), messages.count("node network repaired")) == (1, 1)
 
 
+def test_lost_uplink_names_its_networks_and_the_migration(db, node, lease, monkeypatch):
+    def condition(**metrics):
+        metrics |= {"is_hypervisor": True, "network_problem": "the uplink eno2 has no carrier"}
+        samples.publish(db, [SampleIn("a", metrics)], ClusterConfig())
+        (found,) = [one for one in answer_for(db, "system")["conditions"] if one["kind"] == "network_broken"]
+        return found
+
+    assert "migrates" not in condition()["next_step"]
+    lost = condition(offline_networks="lan")
+    assert lost["sentence"].endswith("has no carrier. Its guests on the network lan are cut off.")
+    assert "migrates these guests after 60 s" in lost["next_step"]
+    monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 0)
+    node_troubles.store(db, lease)
+    assert node_troubles.stored(db) == node_troubles.find(db)
+
+
 def test_node_in_maintenance_is_missing_only_while_it_still_drains(db, node):
     guest(db, node)
     execute(db, "UPDATE nodes SET state = 'missing'")

@@ -2,10 +2,10 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
@@ -13,7 +13,7 @@ from fleet.ledger.db.statements import Sql, each, from_row
 from fleet.model.maintenance import IN_MAINTENANCE
 from fleet.model.operation import AFTER_RESTART, SCHEDULED
 from fleet.model.operation_params import ResizeParams
-from fleet.model.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem
+from fleet.model.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem, offline_networks
 from fleet.model.task import TIMER, TaskKind
 
 FAILURE_SECONDS: Final = 86_400
@@ -100,6 +100,7 @@ class BrokenNode:
 class BrokenNetwork(NamedTuple):
     name: str  # of the node
     problem: str
+    offline: tuple[str, ...]  # the networks that have lost their way out of the host
 
 
 class UndeletablePool(NamedTuple):
@@ -127,7 +128,11 @@ def broken_nodes(db: Database, limit: int) -> Excerpt[BrokenNode]:
 def broken_networks(db: Database, limit: int) -> Excerpt[BrokenNetwork]:
     """Return the nodes that report a problem, by name. The last sample of a missing node does not count."""
     rows = BROKEN_NETWORKS.all(db, limit=limit)
-    return Excerpt.of(rows, lambda row: BrokenNetwork(row["name"], network_problem(json.loads(row["metrics"])) or ""))
+    return Excerpt.of(rows, lambda row: _broken_network(row["name"], json.loads(row["metrics"])))
+
+
+def _broken_network(node: str, metrics: Mapping[str, Any]) -> BrokenNetwork:
+    return BrokenNetwork(node, network_problem(metrics) or "", offline_networks(metrics))
 
 
 def undeletable_pools(db: Database, limit: int) -> Excerpt[UndeletablePool]:

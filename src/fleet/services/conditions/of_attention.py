@@ -12,10 +12,11 @@ from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.nodes.surveys import NodeInQuestion
 from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
+from fleet.model.broken_host import NETWORK_SECONDS
 from fleet.model.condition import Condition, Findings, Severity, as_sentence, further_cases
 from fleet.model.condition import ConditionKind as Kind
-from fleet.model.domain import PauseReason
 from fleet.model.lifecycle import OperationKind
+from fleet.model.pause_causes import pause_cause
 from fleet.model.resources import amount_text
 from fleet.names import qualified
 from fleet.placement.explain.explanation import counted
@@ -23,6 +24,7 @@ from fleet.services.monitoring.attention import Attention, Failure
 from fleet.services.monitoring.exceeded_limits import ExceededLimit
 from fleet.services.monitoring.expiring import Expiry
 from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
+from fleet.services.tasks.steps import listed
 
 T = TypeVar("T")
 
@@ -57,13 +59,6 @@ _UNCERTAIN: Final = {
     "failed_operations": (Kind.OWN_OPERATION_FAILED,),  # a flood of requested failures may hide these
     "broken_rules": (Kind.RULES_BROKEN,),
     "halted_guests": (Kind.GUEST_HALTED,),
-}
-_PAUSES: Final[dict[str | None, str]] = {
-    PauseReason.USER: "somebody has paused it on its node",
-    PauseReason.IO_ERROR: "its node cannot write its disk, which is usually full",
-    PauseReason.SUSPENDED: "it has suspended itself to memory",
-    PauseReason.PANICKED: "its kernel has panicked",
-    PauseReason.SHUTTING_DOWN: "it has powered off, but its process does not end",
 }
 
 
@@ -146,14 +141,25 @@ def _broken_node(node: BrokenNode) -> Condition:
 
 
 def _broken_network(network: BrokenNetwork) -> Condition:
+    sentence = f"The network of {network.name} is broken: {network.problem}."
+    next_step = (
+        "Check its cables, its ports and NODE_NETWORKS. "
+        "`journalctl -u sf-uplinks -u sf-firewall` on it shows the repairs that have failed."
+    )
+    if network.offline:
+        noun = "network" if len(network.offline) == 1 else "networks"
+        sentence += f" Its guests on the {noun} {listed(network.offline)} are cut off."
+        next_step += (
+            " If AUTO_LEAVE_BROKEN_HOST is on and most nodes have the network, fleet migrates these guests "
+            f"after {NETWORK_SECONDS} s."
+        )
     return Condition(
         kind=Kind.NETWORK_BROKEN,
         key=network.name,
         severity=Severity.CRITICAL,
         object=network.name,
-        sentence=f"The network of {network.name} is broken: {network.problem}.",
-        next_step="Check its cables, its ports and NODE_NETWORKS. "
-        "`journalctl -u sf-uplinks -u sf-firewall` on it shows the repairs that have failed.",
+        sentence=sentence,
+        next_step=next_step,
     )
 
 
@@ -194,7 +200,8 @@ def _undeletable_pool(pool: UndeletablePool) -> Condition:
         severity=Severity.WARNING,
         object=pool.name,
         sentence=f"Pool {pool.name} on {pool.first_node}{others} has leftovers that fleet could not delete.",
-        next_step="`fleet storage leftovers` lists them. Remove what protects them, and then purge them.",
+        next_step="`fleet storage leftovers` lists them. Remove what protects them, and then purge them. "
+        "This warning ends a few minutes later.",
     )
 
 
@@ -291,8 +298,7 @@ class _Reader:
             sentence = f"The kernel of instance {name} has panicked."
             next_step = f"Read its serial console, then run `fleet instance reboot --hard {guest.uuid}`."
         elif guest.cause == "paused":
-            why = _PAUSES.get(guest.detail, f"libvirt gives the reason {guest.detail}")
-            sentence = f"Instance {name} is paused: {why}."
+            sentence = f"Instance {name} is paused: {pause_cause(str(guest.detail))}."
             next_step = f"Remove the cause, then run {start}."
         elif guest.cause == "failed":
             sentence = as_sentence(f"Instance {name} is off: {guest.detail}")

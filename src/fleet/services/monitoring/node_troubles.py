@@ -52,10 +52,11 @@ def stored(db: Database) -> NodeTroubles | None:
     networks = summary.body.get("networks", none)
     in_question = summary.body.get("in_question", none)
     undeletable = summary.body.get("undeletable", none)
+    broken_networks = [BrokenNetwork(name, problem, tuple(offline)) for name, problem, offline in networks["items"]]
     return NodeTroubles(
         broken=Excerpt([BrokenNode(**node) for node in broken["items"]], broken["total"]),
         pressed=Excerpt([PressedNode(name, tuple(causes)) for name, causes in pressed["items"]], pressed["total"]),
-        networks=Excerpt([BrokenNetwork(name, problem) for name, problem in networks["items"]], networks["total"]),
+        networks=Excerpt(broken_networks, networks["total"]),
         in_question=Excerpt([NodeInQuestion(*node) for node in in_question["items"]], in_question["total"]),
         undeletable=Excerpt([UndeletablePool(*pool) for pool in undeletable["items"]], undeletable["total"]),
     )

@@ -1,6 +1,7 @@
 // The events in the life of an instance, of its guest, its disks and its snapshots.
 
 import { counted, duration, fileSize } from "../lib/format.js";
+import { pauseCause } from "./pause-causes.js";
 import {
   after,
   because,
@@ -60,14 +61,6 @@ const DETACHMENTS = {
   queue_lost: "Redis has failed",
   queue_forbids: "a Redis account lacks its rule",
   bad_frame: "the node broke the protocol",
-};
-
-const PAUSES = {
-  user: "somebody paused it there",
-  io_error: "its disk cannot be written",
-  suspended: "it has suspended itself",
-  panicked: "its kernel has panicked",
-  shutting_down: "its process does not end",
 };
 
 function updated({ changed = [], before, after: now }) {
@@ -172,7 +165,7 @@ export const INSTANCES = {
   "guest powered itself off": () => "The guest powered itself off, and stays off",
   "guest was stopped on its node": ({ node }) => `The guest was stopped${on(node)}, but not by fleet`,
   "guest was started on its node": ({ node }) => `The guest was started${on(node)}, but not by fleet`,
-  "guest was paused": ({ node, reason }) => `The guest was paused${on(node)}${because(PAUSES[reason] ?? reason)}`,
+  "guest was paused": ({ node, reason }) => `The guest was paused${on(node)}${because(reason && pauseCause(reason))}`,
   "guest was resumed on its node": ({ node }) => `The guest was resumed${on(node)}, but not by fleet`,
   "guest crashed": ({ node }) => `The guest crashed${on(node)}`,
   "guest was killed because its node ran out of memory": ({ node = "its node" }) =>

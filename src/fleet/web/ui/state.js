@@ -1,16 +1,12 @@
 // An instance's state, with what qualifies it.
 
+import { pauseCause } from "../sentences/pause-causes.js";
 import { badge, notice } from "./widgets.js";
 
-const PAUSES = {
-  user: "Somebody has paused the guest on its node.",
-  io_error: "Its node cannot write its disk, which is usually full. Resume the guest when there is room.",
-  suspended: "The guest has suspended itself to memory.",
-  panicked: "Its kernel has panicked.",
-  shutting_down: "The guest has powered off, but its process does not end.",
-};
-
-const pauseText = (reason) => PAUSES[reason] ?? `libvirt has paused the guest, with the reason ${reason}.`;
+function pauseText(reason) {
+  const advice = reason === "io_error" ? " Resume it when there is room." : "";
+  return `The guest is paused: ${pauseCause(reason)}.${advice}`;
+}
 
 const offlineMarks = ({ offline_pools: pools = [], offline_networks: networks = [] }) => [
   ...pools.map((name) => `pool ${name} offline`),
@@ -18,11 +14,12 @@ const offlineMarks = ({ offline_pools: pools = [], offline_networks: networks = 
 ];
 
 export function stateBadges(instance) {
-  const { state, panicked, rescue, node_missing: isMissing } = instance;
+  const { state, error, panicked, rescue, node_missing: isMissing } = instance;
   const offline = offlineMarks(instance);
   const isInDoubt = state === "running" && (panicked || isMissing || offline.length > 0);
   return [
     isInDoubt ? badge(state, "") : badge(state),
+    state === "stopped" && Boolean(error) && badge("failed", "bad"),
     panicked && badge("panicked", "bad"),
     rescue && badge(rescue.is_over ? "rescue ends" : "rescue", "warn"),
     isMissing && badge("node missing", "bad"),
