@@ -51,6 +51,7 @@ from tests.benchmarks import (
     reconcile_passes,
     reliefs,
     screen,
+    screen_flood,
     snapshots,
     starts,
     storage_creates,
@@ -162,6 +163,7 @@ class Bench:
         if "screen" in self._only:
             self._measure(lambda: screen.echo_times(self._pace[0]))
             self._measure(lambda: screen.rates(self._pace[0]))
+            self._measure(screen_flood.measure)
         if "snapshots" in self._only:
             self._snapshots()
         if "increments" in self._only:
