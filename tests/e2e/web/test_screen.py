@@ -1,11 +1,14 @@
 """A guest's screen in the web console. tests/soak/test_web_screen.py has the restarts, the pointer and Memtest."""
 
+import re
 from contextlib import closing
+from importlib.resources import files
 from pathlib import Path
 
 import pytest
 
 from fleet.ledger.db.database import Database
+from fleet.model.keyboard import TYPING_SECONDS_MAX
 from tests.e2e.web.steps import in_module
 from tests.hypervisor.conftest import host_packages, hosts_folder
 from tests.provision import GRUB_DISC, NOVNC, required
@@ -44,6 +47,22 @@ FLOOD = """(async (reads) => {
   }
   line.close();
   return [mebibytes, outcome ?? null];
+})"""
+
+# Refuses the first try of a `ScreenLine`. Returns the obstacle that it waits for, and the reason why it has ended.
+FIRST_TRY = """((problem) => {
+  const { WebSocket } = window;
+  let socket, outcome;
+  window.WebSocket = class {
+    constructor() { socket = this; }
+    close() {}
+  };
+  const line = new module.ScreenLine("web", { changed() {}, ended: (why) => (outcome = why) });
+  window.WebSocket = WebSocket;
+  socket.onmessage({ data: JSON.stringify({ type: "refused", problem }) });
+  socket.onclose({ code: 4000 });
+  line.close();
+  return [line.obstacle, outcome ?? null];
 })"""
 
 
@@ -115,3 +134,21 @@ def test_line_ends_before_a_frame_that_reads_nothing_fills_the_memory(served: Se
         65,
         "this browser cannot keep up with the screen",
     ]
+
+
+def test_first_try_waits_for_a_migration_but_not_for_a_lasting_cause(served: Served, page: Page) -> None:
+    def first_try(fields: str) -> list[str | None]:
+        return in_module(page, "lib/screen-line.js", f"{FIRST_TRY}({{ status: 409, state: 'running', {fields} }})")
+
+    page.sign_in("system", served.admin_key)
+
+    assert first_try("detail: 'the guest is migrating'") == ["the guest is migrating", None]
+    obstacle, ending = first_try("detail: 'it has no display', cause: 'no_display'")
+    assert obstacle == ""
+    assert "has no display" in ending
+
+
+def test_browser_waits_longer_for_typed_text_than_the_api_types() -> None:
+    source = files("fleet").joinpath("web/actions/screen.js").read_text()
+
+    assert int(re.search(r"TYPING_MS_MAX = ([\d_]+)", source)[1]) > 1000 * TYPING_SECONDS_MAX

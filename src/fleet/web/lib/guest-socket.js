@@ -13,12 +13,15 @@ const STATES_BEFORE_RUNNING = ["creating", "stopped", "sleeping"];
  * `listener` gets `opened()` and `lost()` for each connection, and between them `bytes(ArrayBuffer)` and
  * `notified(message)`. It gets `changed()` when `isOpen` or `obstacle` may have changed, and `ended(reason)` unless
  * `close` ended it.
+ *
+ * With `namesFinalCauses`, each lasting refusal of a running guest has a `cause`. The first try outwaits the others.
  */
 export class GuestSocket {
   isOpen = false;
   obstacle = ""; // why it waits for a connection
   #path;
   #waitMsMax;
+  #namesFinalCauses;
   #listener;
   #socket = null;
   #retry = null;
@@ -26,9 +29,10 @@ export class GuestSocket {
   #openedAt = null;
   #isFirstTry = true;
 
-  constructor(path, waitMsMax, listener) {
+  constructor(path, waitMsMax, listener, { namesFinalCauses = false } = {}) {
     this.#path = path;
     this.#waitMsMax = waitMsMax;
+    this.#namesFinalCauses = namesFinalCauses;
     this.#listener = listener;
     this.#connect();
   }
@@ -98,7 +102,9 @@ export class GuestSocket {
     if (!cause && STATES_BEFORE_RUNNING.includes(state)) return this.#wait(`the guest is ${state}`);
     // During a migration, the ledger names the old node for a moment longer than the guest is there. And a lost
     // connection counts against the limits until its end is noticed.
-    const isTransient = status === 503 || status === 429 || (state === "running" && !cause);
+    const mayBeMoving = state === "running" && !cause;
+    if (mayBeMoving && this.#namesFinalCauses) return this.#wait(problem.detail);
+    const isTransient = status === 503 || status === 429 || mayBeMoving;
     if (isTransient && !this.#isFirstTry) return this.#wait(problem.detail);
     this.#listener.ended(refusal(status, problem, token).message);
   }

@@ -34,7 +34,7 @@ export class ScreenLine {
 
   constructor(uuid, listener) {
     this.#listener = listener;
-    this.#socket = new GuestSocket(`/instances/${uuid}/screen`, WAIT_MS_MAX, {
+    const handlers = {
       opened: () => this.#openPort(),
       bytes: (bytes) => this.#passToFrame(bytes),
       notified: () => {},
@@ -44,7 +44,8 @@ export class ScreenLine {
         listener.changed();
       },
       ended: listener.ended,
-    });
+    };
+    this.#socket = new GuestSocket(`/instances/${uuid}/screen`, WAIT_MS_MAX, handlers, { namesFinalCauses: true });
   }
 
   get isOpen() {
