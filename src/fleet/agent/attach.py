@@ -14,16 +14,19 @@ from fleet.agent.screenshot import PictureSender
 from fleet.agent.serial_line import SerialLine
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.display import NoScreen
-from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.queue.pace import ScreenRates
-from fleet.queue.questions import Message
+from fleet.queue.questions import ANSWERING_MAX, Message
 from fleet.telemetry import get_logger
 
 SESSIONS_MAX: Final = 32  # of each kind; the admin may exceed it
 SESSIONS_OF_NAMESPACE_MAX: Final = 8
 SCREENSHOTS_MAX: Final = 4  # each holds a whole picture, and one of the places for calls to QEMU
 SCREENSHOTS_OF_NAMESPACE_MAX: Final = 3
+# A session that waits for a hung QEMU holds one of the worker's threads for answers. Other questions need the rest.
+# The seats of one namespace cannot fill this limit.
+OPENING_MAX: Final = ANSWERING_MAX // 2
 TAKE_OVER_SECONDS: Final = 2.0
 FORBIDDEN: Final = (
     "the node's Redis account may not publish console output; an operator must apply the rules of `fleet ctl redis-acl`"
@@ -72,12 +75,15 @@ class Consoles:
         self._driver = driver
         self._open_channel = open_channel
         self._rates = ScreenRates()
+        self._opening = threading.BoundedSemaphore(OPENING_MAX)
         self._lock = threading.Lock()
         self._seats: dict[_Seat, str] = {}  # with the guest's uuid, until the session's thread has ended
 
     def attach(self, question: Message) -> Message:
         """Answer the question of `services/operations/node/attach.py`, and leave the session running."""
         kind = next(kind for kind in SessionKind if kind in question)
+        if not self._opening.acquire(blocking=False):
+            return {"error": "too many consoles and screens of the node wait for their guests", "transient": True}
         try:
             return self._begin(question, kind)
         except _TooMany as limit:
@@ -89,9 +95,13 @@ class Consoles:
             return {"error": "the node's worker cannot reach the API through Redis", "transient": True}
         except HypervisorError as error:
             _log.warning("console.not_attached", instance=question[kind], reason=error.detail)
+            if error.fault is Fault.TIMED_OUT:
+                return {"error": "the guest's QEMU or the node's libvirt does not answer", "transient": True}
             # The text of a connection error has libvirt's address, which is not for tenants.
             problem = "the node's libvirt does not answer" if error.transient else error.detail
             return {"error": problem, "transient": error.transient}
+        finally:
+            self._opening.release()
 
     def _begin(self, question: Message, kind: SessionKind) -> Message:
         uuid = question[kind]

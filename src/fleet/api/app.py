@@ -72,7 +72,7 @@ from fleet.api.routers import (
 from fleet.api.shakenfist import entry as shakenfist
 from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.api.tenant_view import TenantView
-from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle, ScreenRequests
+from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle, OpeningPace, ScreenRequests
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.queue.pace import ScreenRates
@@ -85,6 +85,7 @@ from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from fleet.services.monitoring.status.guest_backups import GuestBackupsReader
 from fleet.services.monitoring.status.report import StatusReader
+from fleet.services.operations.node.attach import SCREENS_WITH_REPLACED_MAX
 from fleet.telemetry import get_logger
 
 THREADS: Final = 8
@@ -168,7 +169,8 @@ def create_app(
     app.state.group_throttle = CpuThrottle("groups that were refused", threads=2, counts_only_refusals=True)
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
-    app.state.open_screens = AttachedConsoles("screens open")
+    app.state.open_screens = AttachedConsoles("screens open or opening", SCREENS_WITH_REPLACED_MAX)
+    app.state.opening_pace = OpeningPace()
     app.state.screen_input_rates = ScreenRates()  # apart, so that a busy picture does not delay the keys
     app.state.screen_output_rates = ScreenRates()
     app.state.screenshots = ScreenRequests("requests for screenshots")

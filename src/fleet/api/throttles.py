@@ -15,6 +15,7 @@ from limits.strategies import MovingWindowRateLimiter
 from starlette.responses import Response
 
 from fleet.model.errors import RateLimited
+from fleet.queue.pace import Pace
 from fleet.services.access.authentication import Caller
 
 T = TypeVar("T")
@@ -23,6 +24,8 @@ EXPLAIN_CPU_SHARE: Final = 0.2
 EXPLAIN_BURST_SECONDS: Final = 5.0
 CONSOLES_MAX: Final = 128  # the admin may exceed it
 CONSOLES_OF_NAMESPACE_MAX: Final = 16
+OPENINGS_PER_SECOND: Final = 5
+OPENINGS_BURST: Final = 300
 SCREEN_REQUESTS_RATE: Final = RateLimitItemPerSecond(30, 10)  # 30 in 10 s; each costs an event, and work of QEMU
 
 
@@ -104,14 +107,15 @@ class ConsoleThreads:
 class AttachedConsoles:
     """Counts the consoles or the screens of this process. Each holds up to three threads and two Redis connections."""
 
-    def __init__(self, counted: str = "consoles attached") -> None:
+    def __init__(self, counted: str = "consoles attached", of_namespace_max: int = CONSOLES_OF_NAMESPACE_MAX) -> None:
         self._counted = counted  # what a refusal calls them
+        self._of_namespace_max = of_namespace_max
         self._by_namespace: Counter[str] = Counter()
 
     @contextmanager
     def hold(self, caller: Caller) -> Iterator[None]:
-        if self._by_namespace[caller.namespace] >= CONSOLES_OF_NAMESPACE_MAX:
-            raise RateLimited(f"the namespace has {CONSOLES_OF_NAMESPACE_MAX} {self._counted}, which is the limit")
+        if self._by_namespace[caller.namespace] >= self._of_namespace_max:
+            raise RateLimited(f"the namespace has {self._of_namespace_max} {self._counted}, which is the limit")
         if self._by_namespace.total() >= CONSOLES_MAX and not caller.is_admin:
             raise RateLimited(f"this API process has {CONSOLES_MAX} {self._counted}, which is the limit")
         self._by_namespace[caller.namespace] += 1
@@ -119,6 +123,27 @@ class AttachedConsoles:
             yield
         finally:
             self._by_namespace -= Counter([caller.namespace])  # this form removes a count of zero
+
+
+class OpeningPace:
+    """Limits how fast each namespace opens consoles and screens in this process, because each writes two events.
+
+    It delays and never refuses, so no script fails. A refused opening is free, because a waiting browser causes many.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._of_namespace: dict[str, Pace] = {}
+
+    def pause_seconds(self, namespace: str) -> float:
+        pace = self._of_namespace.get(namespace)
+        return 0.0 if pace is None else pace.spend(0)
+
+    def count(self, namespace: str) -> None:
+        if namespace not in self._of_namespace:
+            self._of_namespace = {name: pace for name, pace in self._of_namespace.items() if not pace.is_full}
+            self._of_namespace[namespace] = Pace(OPENINGS_BURST / OPENINGS_PER_SECOND, self._clock)
+        self._of_namespace[namespace].spend(1 / OPENINGS_PER_SECOND)
 
 
 class ScreenRequests:

@@ -42,6 +42,7 @@ from fleet.storage.incoming import IncomingFile
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
 SCREENSHOT_SECONDS: Final = 8
+OPEN_SCREEN_SECONDS: Final = 10
 SCREENSHOT_BYTES_MAX: Final = 16 * 1024**2
 PNG_SIGNATURE: Final = b"\x89PNG\r\n\x1a\n"
 PNG_END: Final = b"IEND\xaeB`\x82"

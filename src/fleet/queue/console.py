@@ -88,6 +88,10 @@ def output_channel(node_id: int, session: str) -> str:
     return f"{queue_name(node_id)}:console-output:{session}"
 
 
+def _group_channel(group: str) -> str:
+    return f"node:all:sessions:{group}"  # the API's account may use it, and no node's
+
+
 class _Direction(NamedTuple):
     channel: str
     window_bytes: int
@@ -176,10 +180,13 @@ class ConsoleChannel:
 
         Redis counts the subscribers of the group's channel, so a session leaves with its connection.
         """
-        channel = f"node:all:sessions:{group}"  # the API's account may use it, and no node's
         with _redis_errors():
-            self._subscribe(channel)
-            return int(self._client.publish(channel, b""))
+            self._subscribe(_group_channel(group))
+        return self.count(group)
+
+    def count(self, group: str) -> int:
+        with _redis_errors():
+            return int(self._client.publish(_group_channel(group), b""))
 
     def close(self, ending: Ending | None = None) -> None:
         """Tell the other end the `ending`, if that is still possible."""

@@ -8,13 +8,16 @@ import sqlite3
 import struct
 import subprocess
 from contextlib import ExitStack, closing, contextmanager, suppress
+from unittest.mock import Mock, patch
 
 import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fleet.agent import attach
 from fleet.cli.vnc_login import WRONG_PASSWORDS_MAX, response_to
+from fleet.hypervisor.contract import OPEN_SCREEN_SECONDS
 from fleet.model.display import NoScreen
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.queue.console import SCREEN_OUTPUT_WINDOW_BYTES, ConsoleChannel
 from fleet.services.operations.node.attach import SCREENS_OF_NAMESPACE_MAX
 from fleet.time_limit import in_thread
@@ -211,6 +214,33 @@ def test_limits_count_the_screens_of_all_api_processes_and_of_the_node(rig, tena
             seconds=SECONDS_MAX,
             what="Redis has noticed that the other screens are closed",
         )
+
+
+def test_namespace_at_its_limit_takes_its_own_screen_over(rig, tenant, monkeypatch):
+    monkeypatch.setattr(attach, "SESSIONS_OF_NAMESPACE_MAX", SCREENS_OF_NAMESPACE_MAX)
+    uuids = [rig.guest(tenant) for _ in range(SCREENS_OF_NAMESPACE_MAX)]
+    with ExitStack() as stack:
+        websockets = [stack.enter_context(rig.attach(tenant.token, uuid)) for uuid in uuids]
+        stack.enter_context(next_connection(rig, uuids[0]))
+
+        with rig.attach(tenant.token, uuids[0]) as reloaded, next_connection(rig, uuids[0]) as qemu:
+            assert close_frame(websockets[0]).code == 4001
+            assert_carries(reloaded, qemu)
+            refusal = rig.refusal(tenant.token, rig.guest(tenant))
+
+    assert refusal == (429, "the namespace has 16 screens open, which is the limit")
+
+
+def test_api_waits_until_the_worker_has_given_up_on_a_hung_qemu(rig, tenant, monkeypatch):
+    monkeypatch.setattr(rig.driver, "open_screen", Mock(side_effect=HypervisorError(Fault.TIMED_OUT, "no answer")))
+
+    with patch.object(attach.Consoles, "attach", autospec=True, side_effect=attach.Consoles.attach) as answered:
+        status, detail = rig.refusal(tenant.token, rig.guest(tenant))
+
+    _, question = answered.call_args.args
+    assert question["answer_seconds"] > OPEN_SCREEN_SECONDS + attach.TAKE_OVER_SECONDS
+    assert status == 503
+    assert "the guest's QEMU" in detail
 
 
 class Command:

@@ -1,4 +1,4 @@
-"""The limits on screenshots and on requests to type."""
+"""The limits on screenshots, on requests to type, and on opening consoles and screens."""
 
 from contextlib import ExitStack
 
@@ -43,3 +43,29 @@ def test_requests_in_progress_are_limited_until_they_end():
     assert refused.value.extra == {"retry_after_seconds": 1}
     with requests.admit(GREEDY):
         pass
+
+
+def test_namespace_that_opens_without_pause_is_slowed_down_after_its_burst():
+    now = 0.0
+    pace = throttles.OpeningPace(lambda: now)
+    opened_at = []
+
+    for _ in range(throttles.OPENINGS_BURST + 1001):
+        now += pace.pause_seconds("greedy")
+        opened_at.append(now)
+        pace.count("greedy")
+
+    assert opened_at[throttles.OPENINGS_BURST - 1] == 0
+    assert opened_at[-1] == pytest.approx(1000 / throttles.OPENINGS_PER_SECOND)
+    assert pace.pause_seconds("modest") == 0
+
+
+def test_waves_of_reconnecting_browsers_never_wait():
+    now = 0.0
+    pace = throttles.OpeningPace(lambda: now)
+
+    for _ in range(100):
+        now += 10
+        for _ in range(2 * throttles.CONSOLES_OF_NAMESPACE_MAX):  # each has a screen and a console
+            assert pace.pause_seconds("busy") == 0
+            pace.count("busy")

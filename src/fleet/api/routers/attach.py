@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import anyio
 from anyio.to_thread import run_sync
 from fastapi import APIRouter, WebSocket, WebSocketDisconnect
 from fastapi.security.utils import get_authorization_scheme_param
@@ -14,7 +15,7 @@ from fleet.api.console_relay import ConsoleRelay, ScreenPauses
 from fleet.api.dependencies import NODES_ONLY, authenticate, client_address, resolve_instance, uuid_or_name
 from fleet.api.metrics import PROBLEMS
 from fleet.api.routers.instances import visible_instance
-from fleet.api.throttles import AttachedConsoles, ConsoleThreads
+from fleet.api.throttles import AttachedConsoles, ConsoleThreads, OpeningPace
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import FleetError, Forbidden, NoSuch
 from fleet.queue.console import SessionKind
@@ -79,17 +80,20 @@ async def _serve(websocket: WebSocket, reference: str, kind: SessionKind, subpro
     state = websocket.app.state
     ctx: Context = state.context
     threads: ConsoleThreads = state.console_threads
+    pace: OpeningPace = state.opening_pace
     is_screen = kind is SessionKind.SCREEN
     consoles: AttachedConsoles = state.open_screens if is_screen else state.attached_consoles
     token = _token_of(websocket)
     caller = await authenticate(websocket, token)
     if caller.node:
         raise Forbidden(NODES_ONLY)
-    with consoles.hold(caller):
+    with consoles.hold(caller):  # it bounds the openings that wait, and so their pause
+        await anyio.sleep(pace.pause_seconds(caller.namespace))
         async with threads.lookups.hold(caller.namespace):
             instance = await run_sync(_find_instance, ctx, caller, reference)
         await websocket.receive()  # the request to connect
         attachment = await threads.run(caller.namespace, instance.node, partial(attach, ctx, caller, instance, kind))
+        pace.count(caller.namespace)
         # Tenants read their instances' events, so the address of an admin is only logged.
         _log.info("console.client", session=attachment.session, address=client_address(websocket))
         key_is_valid = partial(state.authenticator.key_is_valid, token)

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel
 
+from fleet.hypervisor.contract import OPEN_SCREEN_SECONDS
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
@@ -23,6 +24,8 @@ from fleet.services.operations.obstacles import require_machine
 
 FORBIDDEN: Final = "the API's Redis account may not subscribe to consoles; an operator must give it `+subscribe`"
 SCREENS_OF_NAMESPACE_MAX: Final = 16  # in the whole cluster; each can hold one window of Redis's memory
+SCREENS_WITH_REPLACED_MAX: Final = 2 * SCREENS_OF_NAMESPACE_MAX  # a replaced screen counts until its API has closed it
+SCREEN_ANSWER_SECONDS: Final = OPEN_SCREEN_SECONDS + 3  # so that the worker can report a hung QEMU
 _START_EVENTS: Final = {
     SessionKind.SERIAL: "console attached",
     SessionKind.SCREEN: "screen opened",
@@ -73,7 +76,8 @@ def attach(
     with ExitStack() as on_error:
         on_error.callback(channel.close, Ending.DETACHED)
         if kind is SessionKind.SCREEN:
-            _count_screen(channel, caller)
+            _count_screen(channel, caller, instance)
+            question["answer_seconds"] = SCREEN_ANSWER_SECONDS
         answer = ask_node(ctx, node_id, question, _AttachAnswer, state=state)
         if answer.limit is not None:
             retry_after_seconds = None if kind in _END_EVENTS else 1  # the other sessions end by themselves
@@ -96,11 +100,15 @@ def detach(ctx: Context, attachment: Attachment, ending: Ending) -> None:
         events.log_only("instance", attachment.instance.uuid, closed, payload)
 
 
-def _count_screen(channel: ConsoleChannel, caller: Caller) -> None:
+def _count_screen(channel: ConsoleChannel, caller: Caller, instance: InstanceView) -> None:
+    of_namespace = f"screens:{caller.namespace}"
+    of_guest = f"{of_namespace}:{instance.uuid}"
     with _queue_errors():
-        screens = channel.join(f"screens:{caller.namespace}")
-    if screens > SCREENS_OF_NAMESPACE_MAX:
-        raise RateLimited(f"the namespace has {SCREENS_OF_NAMESPACE_MAX} screens open, which is the limit")
+        screens = channel.join(of_namespace)
+        replaces_own_screen = channel.count(of_guest) > 0
+        if screens > (SCREENS_WITH_REPLACED_MAX if replaces_own_screen else SCREENS_OF_NAMESPACE_MAX):
+            raise RateLimited(f"the namespace has {SCREENS_OF_NAMESPACE_MAX} screens open, which is the limit")
+        channel.join(of_guest)  # only now, or a refused screen could let another pass as its replacement
 
 
 @contextmanager
