@@ -91,7 +91,8 @@ class Machine:
         command = [
             *emulator.command("qemu-system-x86_64"),
             *("-L", firmware / "qemu", "-L", firmware / "seabios", "-nodefaults", "-display", "none"),
-            *("-machine", "q35,kernel-irqchip=split,sata=off,smbus=off,i8042=off"),
+            # On a busy machine, the kernel can misjudge its clock tenfold by the PIT. Without it, it takes the HPET.
+            *("-machine", "q35,kernel-irqchip=split,sata=off,smbus=off,i8042=off,pit=off"),
             # Never KVM: a test must find the same processor on every machine.
             *("-accel", "tcg,thread=multi,tb-size=1024", *self.hardware.options.split(), "-device", "virtio-rng-pci"),
             *("-drive", f"file={self.disk},if=virtio,cache=writeback", "-pidfile", self._pid_file),
