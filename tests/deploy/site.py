@@ -5,6 +5,7 @@ removes its processes, mounts and links when the process that started it ends.
 """
 
 import contextlib
+import ctypes
 import shlex
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from tests.deploy.roots import CALLBACKS, PLAYBOOKS, Run
 from tests.provision import IP, SSH, required
 
 CGROUPS = Path("/sys/fs/cgroup")
+CLONE_NEWNET = 0x40000000
 # The control plane of docs/operator/separate-hosts.md, which the soak test of high availability installs.
 FAILOVER_GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3"}
 
@@ -84,6 +86,7 @@ class PrivateNetwork:
         self.processes.append(controller)
         assert controller.stdout
         assert controller.stdout.readline() == b"ready\n"
+        (self.folder / "network").symlink_to(f"/proc/{controller.pid}/ns/net")
         enter = (
             *("nsenter", f"--target={descendant(controller.pid, 1)}", "--net", "--mount", "--pid"),
             *("env", "-i", f"--chdir={PLAYBOOKS}", f"HOME={self.folder}", "LC_ALL=C.UTF-8"),
@@ -133,3 +136,16 @@ def new_site(names: Iterable[str]) -> Iterator[PrivateNetwork]:
         contextlib.closing(PrivateNetwork(Path(folder), names)) as site,
     ):
         yield site
+
+
+@contextlib.contextmanager
+def inside(site: PrivateNetwork) -> Iterator[None]:
+    """Move this thread, and the threads that it starts, into the site's network."""
+    libc = ctypes.CDLL(None)  # os.setns needs Python 3.12
+    with Path("/proc/thread-self/ns/net").open() as outer, (site.folder / "network").open() as inner:
+        entered = libc.setns(inner.fileno(), CLONE_NEWNET)
+        assert entered == 0, "cannot enter the site's network"
+        try:
+            yield
+        finally:
+            libc.setns(outer.fileno(), CLONE_NEWNET)

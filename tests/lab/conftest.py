@@ -8,9 +8,12 @@ from types import ModuleType
 
 import pytest
 
+from tests.hypervisor.conftest import host_packages
 from tests.lab import stages
 from tests.lab.kept import kept_lab
 from tests.lab.lab import Lab
+
+__all__ = ["host_packages"]
 
 DENIALS = "journalctl --quiet --output=cat _TRANSPORT=kernel _TRANSPORT=audit | grep 'apparmor=\"DENIED\"' || true"
 # When a snapshot's first disk is released, libvirt rewrites the profile without the scratch files of the others. QEMU

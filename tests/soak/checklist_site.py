@@ -4,7 +4,6 @@
 """
 
 import contextlib
-import ctypes
 import functools
 import json
 import os
@@ -56,7 +55,6 @@ DefaultDependencies=no
 END
 systemctl enable --now cable
 """
-CLONE_NEWNET = 0x40000000
 
 
 @contextlib.contextmanager
@@ -67,7 +65,6 @@ def prepared_machines() -> Iterator[PrivateNetwork]:
         (site.inventory / "secrets").mkdir(parents=True)
         (site.inventory / "secrets/bmc.password").write_text(PASSWORD)
         (site.inventory / "secrets/notify.url").write_text("mailto://localhost")  # no mail server runs there
-        (site.folder / "network").symlink_to(f"/proc/{site.processes[0].pid}/ns/net")
         for name in ("vmlinuz", "initramfs"):
             shutil.copy(ceph.packages / name, site.folder)
         for host in site.hosts.values():
@@ -155,19 +152,6 @@ def install_checklist(site: PrivateNetwork) -> None:
     write_inventory(site, PAGE, "2. Write the inventory")
     [log_in] = blocks(TUTORIAL, "4. Log in")
     shell(site, f"cd {ROOT}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml\n{log_in}")
-
-
-@contextlib.contextmanager
-def inside(site: PrivateNetwork) -> Iterator[None]:
-    """Move this thread, and the threads that it starts, into the site's network."""
-    libc = ctypes.CDLL(None)  # os.setns needs Python 3.12
-    with Path("/proc/thread-self/ns/net").open() as outer, (site.folder / "network").open() as inner:
-        entered = libc.setns(inner.fileno(), CLONE_NEWNET)
-        assert entered == 0, "cannot enter the site's network"
-        try:
-            yield
-        finally:
-            libc.setns(outer.fileno(), CLONE_NEWNET)
 
 
 def main() -> None:

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.deploy.patching import BOOT_ID
+from tests.deploy.site import inside
 from tests.deploy.site_power import Power
 from tests.soak import ceph_on_hosts, checklist_site
 from tests.soak.ceph_on_hosts import ask, osd_of, osds_in
@@ -37,7 +38,7 @@ def site():
 @pytest.fixture
 def fleet(site):
     fleet = ThreeHosts(site)
-    with checklist_site.inside(site), fleet.api:
+    with inside(site), fleet.api:
         fleet.return_to_service()
         ceph_on_hosts.await_whole(site)
         fleet.start_guests()

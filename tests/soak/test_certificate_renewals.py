@@ -14,7 +14,7 @@ import pytest
 
 from fleet.measure.certificates import parse_chain, read_chain
 from tests.deploy.container_hosts import qemu_pids
-from tests.deploy.site import wait_until
+from tests.deploy.site import inside, wait_until
 from tests.soak import checklist_site
 from tests.soak.three_hosts import FLOATING_ADDRESS, SMALL_GUEST, ThreeHosts
 
@@ -51,7 +51,7 @@ def fleet():
         if not checklist_site.is_installed(site):
             checklist_site.install_checklist(site)
         fleet = ThreeHosts(site)
-        stack.enter_context(checklist_site.inside(site))
+        stack.enter_context(inside(site))
         stack.enter_context(fleet.api)
         fleet.return_to_service()
         fleet.start_guests()

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import images
-from tests.deploy.site import wait_until
+from tests.deploy.site import inside, wait_until
 from tests.provision import GARAGE, required
 from tests.soak import checklist_site
-from tests.soak.checklist_site import inside, shell
+from tests.soak.checklist_site import shell
 from tests.soak.runbooks import blocks
 from tests.soak.s3_server import CREDENTIALS, REPOSITORY, s3_server
 from tests.soak.three_hosts import ThreeHosts

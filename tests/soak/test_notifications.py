@@ -17,7 +17,7 @@ from typing import NamedTuple
 import pytest
 
 from fleet.model.notification import LASTING_SECONDS
-from tests.deploy.site import wait_until
+from tests.deploy.site import inside, wait_until
 from tests.deploy.site_power import Power
 from tests.soak import checklist_site
 from tests.soak.three_hosts import SMALL_GUEST, ThreeHosts
@@ -87,7 +87,7 @@ def reading(mailbox: Mailbox, event: str) -> Iterator[Inbox]:
 def site():
     with contextlib.ExitStack() as stack:
         site = stack.enter_context(checklist_site.kept_or_new_machines())
-        stack.enter_context(checklist_site.inside(site))
+        stack.enter_context(inside(site))
         yield site
 
 

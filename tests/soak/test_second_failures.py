@@ -12,7 +12,7 @@ import pytest
 
 from fleet.client.errors import ClientError
 from tests.deploy.hanging_disk import database_disk
-from tests.deploy.site import wait_until
+from tests.deploy.site import inside, wait_until
 from tests.deploy.site_power import Power
 from tests.soak import checklist_site
 from tests.soak.site_observations import (
@@ -53,7 +53,7 @@ def site():
 def fleet(site):
     """Each host has one guest, and no earlier failure."""
     fleet = ThreeHosts(site)
-    with checklist_site.inside(site), fleet.api, contextlib.ExitStack() as stack:
+    with inside(site), fleet.api, contextlib.ExitStack() as stack:
         fleet.return_to_service()
         for host in fleet.hosts:
             fleet.api.nodes.uncordon(host.name)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.deploy.site import wait_until
+from tests.deploy.site import inside, wait_until
 from tests.deploy.site_power import Power
 from tests.soak import checklist_site
 from tests.soak.site_observations import (
@@ -58,7 +58,7 @@ def site():
 @pytest.fixture
 def fleet(site):
     fleet = ThreeHosts(site)
-    with checklist_site.inside(site), fleet.api:
+    with inside(site), fleet.api:
         fleet.return_to_service()
         fleet.start_guests()
         yield fleet

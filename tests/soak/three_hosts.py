@@ -124,9 +124,12 @@ class ThreeHosts:
             error.add_note(self.command("status", check=False))
             raise
 
-    def start_guests(self) -> None:
+    def add_tiny_image(self) -> None:
         if not self.api.images.list():
             self.api.images.add("tiny", self.site.folder / "vmlinuz", initrd=self.site.folder / "initramfs")
+
+    def start_guests(self) -> None:
+        self.add_tiny_image()
         key = (self.site.folder / "key.pub").read_text().strip()
         for name in GUESTS:
             if self.api.instances.find(name) is None:
@@ -142,7 +145,7 @@ class ThreeHosts:
     def concentrate_on(self, host: ContainerHost) -> None:
         """Give one host the guests, the writer, the Redis primary, the leading reconciler and the floating address."""
         self.move_writer(host)
-        self._move_redis_primary(host)
+        self.move_redis_primary(host)
         leader = "SELECT holder FROM leases WHERE name = 'reconciler'"
         if not self.sql(leader).startswith(host.name):
             with self._stopped_elsewhere(host, "sf-reconciler"):
@@ -171,7 +174,7 @@ class ThreeHosts:
         named = {sentinel.run(question).split()[0] for sentinel in self.hosts}
         return named == {host.address} and "connected_slaves:2" in host.run(f"{REDIS} INFO replication")
 
-    def _move_redis_primary(self, host: ContainerHost) -> None:
+    def move_redis_primary(self, host: ContainerHost) -> None:
         if self._is_redis_primary(host):
             return
         sentinel = f"{REDIS} -p 26379 SENTINEL"

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from tests.provision import CHROMIUM, required
 from tests.servers import wait_until
@@ -173,7 +174,9 @@ def open_page(url: str, folder: Path, width: int = 390) -> Iterator[Page]:
     options += ["--no-first-run", "--disable-dev-shm-usage"]
     # The browser can reach only the test's server.
     options += ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
-    options += ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+    options += ["--no-proxy-server", f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {urlsplit(url).hostname}"]
+    if url.startswith("https:"):  # Chromium has no option for the file of a test's own CA.
+        options.append("--ignore-certificate-errors")
     if os.geteuid() == 0:  # Chromium has no sandbox for root.
         options.append("--no-sandbox")
     # Chromium reads commands from descriptor 3 and replies on 4.
