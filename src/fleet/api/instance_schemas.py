@@ -18,7 +18,6 @@ from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.hardware import Assignment
-from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs, interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
@@ -27,6 +26,7 @@ from fleet.model.migration import BANDWIDTH_MB_MAX
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.update import affinity_of
+from fleet.model.virtual_hardware import DiskBus, GuestFirmware, GuestOs, NicModel
 
 
 class WaitingAnswer(ResponseModel):
@@ -81,7 +81,13 @@ class RescueAnswer(ResponseModel):
 
 
 class VirtualHardwareAnswer(ResponseModel):
-    firmware: Firmware | None = Field(description="null: that of its image or snapshot")
+    os: GuestOs
+    disk_bus: DiskBus
+    nic_model: NicModel
+    firmware: GuestFirmware | None = Field(description="null: that of its image or snapshot")
+    tpm: bool
+    clock: str = Field(description="`utc`, or a time zone")
+    serial: str = Field(description="Empty: it has no serial number")
     seed: bool = Field(description="False: cloud-init gets no settings from fleet, so fleet knows of no login")
     tablet: bool
     drives: bool = Field(description="It has two CD-ROM drives")

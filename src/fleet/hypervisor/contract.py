@@ -116,7 +116,7 @@ class DomainSpec(HasRecord):
             return self.own_firmware
         if self.boot is not None:
             return self.boot.firmware
-        return self.virtual_hardware.firmware or Firmware.BIOS
+        return self.virtual_hardware.disk_firmware or Firmware.BIOS
 
     @property
     def virtual_hardware(self) -> VirtualHardware:

@@ -38,3 +38,11 @@ class Feature(StrEnum):
     MACHINE_CHANGE = "machine_change"  # sends a stopped guest away with another machine type
     END_GUESTS = "end_guests"  # ends the QEMU of lost instances without their storage, and proves that
     IO_THREAD = "io_thread"  # its QEMU can serve a snapshot of a disk that is on an I/O thread
+    GUEST_OS = "guest_os"  # gives a Windows guest its enlightenments, and keeps its machine type
+    SATA = "sata"  # puts a guest's disks on SATA
+    E1000E = "e1000e"  # its QEMU has this network card
+    VMXNET3 = "vmxnet3"  # its QEMU has this network card
+    CLOCK = "clock"  # runs a guest's clock in a time zone
+    SERIAL = "serial"  # gives a guest a serial number in its SMBIOS
+    SECURE_BOOT = "secure_boot"  # has the firmware for Secure Boot, and variables with enrolled keys
+    TPM = "tpm"  # has swtpm, and takes the state of a guest's TPM along

@@ -39,9 +39,9 @@ def with_virtual_hardware(
         _require_installable(request, first_disc)
         arch = first_disc.arch if first_disc else arch  # the request keeps it, because the disc will be ejected
         values = _for_installer(first_disc) | values
-    if values.get("firmware") is Firmware.BIOS and (image.arch if image else arch) == ARM64:
+    if values.get("firmware") == Firmware.BIOS and (image.arch if image else arch) == ARM64:
         raise invalid(_FIRMWARE_FIELD, "arm64 has no BIOS; choose uefi")
-    if image is not None and not request.snapshot and values.get("firmware") is image.firmware:
+    if image is not None and not request.snapshot and values.get("firmware") == image.firmware:
         del values["firmware"]  # then any worker can run it
     hardware = VirtualHardware(**values)
     for name in ("ssh_keys", "user_data"):

@@ -619,11 +619,12 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.IDENTITY.value)
         if any(settings.filtered for settings in self.interfaces.values()):
             needed.add(Feature.FILTER.value)
-        firmware = self.virtual_hardware.firmware or (self.image_needs and self.image_needs.firmware)
+        firmware = self.virtual_hardware.disk_firmware or (self.image_needs and self.image_needs.firmware)
         if firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
         if self.cdroms or self.has_chosen_hardware:
             needed.add(Feature.DRIVES.value)
+            needed.update(feature.value for feature in self.virtual_hardware.features)
         if self.restart is RestartPolicy.ON_FAILURE:
             needed.add(Feature.RESTART.value)
         if self.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:

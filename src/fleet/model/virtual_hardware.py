@@ -1,24 +1,94 @@
 """The devices of a guest that its owner chooses. The request, the domain and each snapshot hold this one record."""
 
+import re
 from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from itertools import zip_longest
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field
 
 from fleet.model.body_problems import StrictModel
+from fleet.model.features import Feature
 from fleet.model.image import Firmware
 from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL_SYNTAX, is_label
 from fleet.model.stored_request import StoredRequest
 
 DRIVE_COUNT: Final = 2  # a drive cannot be added to a running guest, so a guest has all of them or none
+UTC_CLOCK: Final = "utc"
+SERIAL_LENGTH_MAX: Final = 64
+ZONE_LENGTH_MAX: Final = 64
+_ZONE_NAME: Final = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
+
+
+class GuestOs(StrEnum):
+    LINUX = "linux"
+    WINDOWS = "windows"
+    OTHER = "other"
+
+
+class DiskBus(StrEnum):
+    VIRTIO = "virtio"
+    SATA = "sata"
+
+
+class NicModel(StrEnum):
+    VIRTIO = "virtio"
+    E1000E = "e1000e"
+    VMXNET3 = "vmxnet3"
+
+
+class GuestFirmware(StrEnum):
+    """What a guest boots with. `Firmware` is what a disk is laid out for."""
+
+    BIOS = "bios"
+    UEFI = "uefi"
+    SECURE = "secure"  # UEFI with Secure Boot
+
+    @property
+    def of_disk(self) -> Firmware:
+        return Firmware.BIOS if self is GuestFirmware.BIOS else Firmware.UEFI
+
+
+def _clock(text: str) -> str:
+    """Check only the form: a stored record must open on a host with other zones. A create or update checks the zone."""
+    if text.lower() == UTC_CLOCK:
+        return UTC_CLOCK
+    if len(text) > ZONE_LENGTH_MAX or not _ZONE_NAME.fullmatch(text):
+        raise ValueError(f"{shown(text)} is neither utc nor a time zone, such as Europe/Berlin")
+    return text
+
+
+def _serial(text: str) -> str:
+    if len(text) > SERIAL_LENGTH_MAX or not (text.isascii() and text.isprintable()):
+        raise ValueError(f"must be at most {SERIAL_LENGTH_MAX} printable ASCII characters")
+    if text != text.strip():
+        raise ValueError("must not begin or end with a space")
+    return text
+
+
+Clock = Annotated[str, AfterValidator(_clock)]
+Serial = Annotated[str, AfterValidator(_serial)]
 
 
 class VirtualHardware(StrictModel):
-    firmware: Annotated[Firmware, Field(strict=False)] | None = Field(
-        default=None, description="If left out: that of the image, the snapshot or the first disc"
+    os: GuestOs = Field(
+        default=GuestOs.LINUX,
+        strict=False,
+        description="Fills in the other fields at the create. `windows` also adds Hyper-V enlightenments",
     )
+    disk_bus: DiskBus = Field(
+        default=DiskBus.VIRTIO, strict=False, description="Of the disks of the create. A disk added later is virtio"
+    )
+    nic_model: NicModel = Field(default=NicModel.VIRTIO, strict=False, description="The model of its network cards")
+    firmware: Annotated[GuestFirmware, Field(strict=False)] | None = Field(
+        default=None,
+        description="`secure` is UEFI with Secure Boot. If left out: that of the image, the snapshot or the first disc",
+    )
+    tpm: bool = Field(default=False, description="A TPM 2.0")
+    clock: Clock = Field(default=UTC_CLOCK, description="`utc`, or the time zone of its clock, such as `Europe/Berlin`")
+    serial: Serial = Field(default="", description="The serial number in its SMBIOS")
     seed: bool = Field(default=True, description="Whether the guest gets a disk with its settings for cloud-init")
     tablet: bool = Field(default=False, description="A USB tablet, with which the screen's pointer follows exactly")
     drives: bool = Field(default=False, description=f"{DRIVE_COUNT} CD-ROM drives")
@@ -30,6 +100,27 @@ class VirtualHardware(StrictModel):
         if not stored:
             return DEFAULT_VIRTUAL_HARDWARE
         return cls.model_validate({name: value for name, value in stored.items() if name in cls.model_fields})
+
+    @property
+    def disk_firmware(self) -> Firmware | None:
+        return None if self.firmware is None else self.firmware.of_disk
+
+    @property
+    def features(self) -> set[Feature]:
+        """What a node needs to give a guest this hardware."""
+        is_needed = {
+            Feature.DRIVES: vars(self) != vars(DEFAULT_VIRTUAL_HARDWARE),
+            Feature.GUEST_OS: self.os is GuestOs.WINDOWS,
+            Feature.SATA: self.disk_bus is DiskBus.SATA,
+            Feature.E1000E: self.nic_model is NicModel.E1000E,
+            Feature.VMXNET3: self.nic_model is NicModel.VMXNET3,
+            Feature.UEFI: self.disk_firmware is Firmware.UEFI,
+            Feature.SECURE_BOOT: self.firmware is GuestFirmware.SECURE,
+            Feature.TPM: self.tpm,
+            Feature.CLOCK: self.clock != UTC_CLOCK,
+            Feature.SERIAL: bool(self.serial),
+        }
+        return {feature for feature, needed in is_needed.items() if needed}
 
     def given(self) -> dict[str, Any]:
         """Return the values that its author has chosen, even if they equal the default."""

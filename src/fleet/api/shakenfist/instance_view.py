@@ -132,7 +132,7 @@ def _as_if_sent(view: InstanceView) -> Sent:
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
-        "uefi": hardware.firmware is Firmware.UEFI or Feature.UEFI in view.guest.get("features", ()),
+        "uefi": hardware.disk_firmware is Firmware.UEFI or Feature.UEFI in view.guest.get("features", ()),
         "secure_boot": False,
         "nvram_template": None,
         "network": [],

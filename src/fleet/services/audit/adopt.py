@@ -90,7 +90,7 @@ def _is_image_of(domain: Domain, image: Image) -> bool:
     if not _needs_no_image(domain):
         return image.file.sha256 == domain.image_sha256
     # Only a rebuild of the disk would read the image, but every move asks for its size and firmware.
-    firmware = VirtualHardware.of(domain.request).firmware or image.firmware
+    firmware = VirtualHardware.of(domain.request).disk_firmware or image.firmware
     has_same_firmware = domain.has_uefi == (firmware is Firmware.UEFI)
     is_disk = image.format not in {ImageFormat.KERNEL, ImageFormat.ISO}
     return is_disk and has_same_firmware and image.min_disk_gb <= domain.disk_gb

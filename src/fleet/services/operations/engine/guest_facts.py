@@ -29,7 +29,7 @@ def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
         return Firmware.UEFI
     if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
         return Firmware.BIOS
-    return instance.virtual_hardware.firmware or (image.firmware if image else Firmware.BIOS)
+    return instance.virtual_hardware.disk_firmware or (image.firmware if image else Firmware.BIOS)
 
 
 def facts_with_disk(facts: Mapping[str, Any], *, own_disk: bool) -> Mapping[str, Any]:
