@@ -2,16 +2,13 @@
 
 import math
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Final, TypeVar
 
 from anyio import CapacityLimiter, Semaphore
 from anyio.to_thread import run_sync
-from limits import RateLimitItemPerSecond
-from limits.storage import MemoryStorage
-from limits.strategies import MovingWindowRateLimiter
 from starlette.responses import Response
 
 from fleet.model.errors import RateLimited
@@ -26,7 +23,8 @@ CONSOLES_MAX: Final = 128  # the admin may exceed it
 CONSOLES_OF_NAMESPACE_MAX: Final = 16
 OPENINGS_PER_SECOND: Final = 5
 OPENINGS_BURST: Final = 300
-SCREEN_REQUESTS_RATE: Final = RateLimitItemPerSecond(30, 10)  # 30 in 10 s; each costs an event, and work of QEMU
+SCREEN_REQUESTS_MAX: Final = 30  # in a moving window; each costs an event, and work of QEMU
+SCREEN_WINDOW_SECONDS: Final = 10
 
 
 class CpuThrottle:
@@ -149,19 +147,23 @@ class OpeningPace:
 class ScreenRequests:
     """Limits the screenshots, or the requests to type, of each namespace in this process."""
 
-    def __init__(self, requests: str) -> None:
+    def __init__(self, requests: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._requests = requests  # what a refusal calls them
-        self._rate = MovingWindowRateLimiter(MemoryStorage())
+        self._clock = clock
+        self._admitted_at: dict[str, deque[float]] = {}  # by namespace: its latest requests, the oldest first
         self._running = AttachedConsoles(f"{requests} in progress")
         self.threads = ConsoleThreads()
 
     @contextmanager
     def admit(self, caller: Caller) -> Iterator[None]:
-        if not self._rate.hit(SCREEN_REQUESTS_RATE, caller.namespace):
-            has_room_at = self._rate.get_window_stats(SCREEN_REQUESTS_RATE, caller.namespace).reset_time
-            wait = max(1, math.ceil(has_room_at - time.time()))
+        now = self._clock()
+        window_start = now - SCREEN_WINDOW_SECONDS
+        admitted_at = self._admitted_at.setdefault(caller.namespace, deque(maxlen=SCREEN_REQUESTS_MAX))
+        if len(admitted_at) == SCREEN_REQUESTS_MAX and admitted_at[0] > window_start:
+            wait = math.ceil(admitted_at[0] - window_start)
             detail = f"this namespace has sent too many {self._requests}; try again in {wait} seconds"
             raise RateLimited(detail, retry_after_seconds=wait)
+        admitted_at.append(now)
         with ExitStack() as held:
             try:
                 held.enter_context(self._running.hold(caller))

@@ -3,7 +3,6 @@
 from contextlib import ExitStack
 
 import pytest
-from limits import RateLimitItemPerHour
 
 from fleet.api import throttles
 from fleet.model.errors import RateLimited
@@ -13,9 +12,9 @@ GREEDY = Caller(namespace="greedy", key="a")
 MODEST = Caller(namespace="modest", key="a")
 
 
-def test_namespace_that_asks_a_thousand_times_limits_only_itself(monkeypatch):
-    monkeypatch.setattr(throttles, "SCREEN_REQUESTS_RATE", RateLimitItemPerHour(30))  # no window ends in this test
-    requests = throttles.ScreenRequests("requests to type")
+def test_namespace_that_asks_a_thousand_times_limits_only_itself():
+    now = 0.0
+    requests = throttles.ScreenRequests("requests to type", lambda: now)
     waits = []
 
     for _ in range(1000):
@@ -25,9 +24,11 @@ def test_namespace_that_asks_a_thousand_times_limits_only_itself(monkeypatch):
         except RateLimited as refusal:
             waits.append(refusal.extra["retry_after_seconds"])
 
-    assert len(waits) == 970
-    assert min(waits) >= 1
+    assert waits == [10] * 970
     with requests.admit(MODEST):
+        pass
+    now = 10.0
+    with requests.admit(GREEDY):
         pass
 
 
