@@ -24,6 +24,7 @@ def test_report_is_part_of_node_and_repeating_it_writes_nothing(db: Database) ->
     assert node_registry.report_worker(db, "n", ABILITIES)
     assert node_registry.get(db, "n").worker == ABILITIES
     first = row_of(db)
+    fleet_setup.tick(db)
     assert node_registry.report_worker(db, "n", {**ABILITIES, "networks": ("lan",)})
     assert row_of(db) == first
 
