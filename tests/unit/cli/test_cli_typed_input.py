@@ -207,10 +207,9 @@ def test_secret_is_printed_bare_on_request(words, field, monkeypatch, capfd):
 
 def test_first_create_without_a_key_names_the_console(monkeypatch, capsys):
     guest = {"uuid": "u", "name": "web", "operation_id": None, "node": "n1", "state": "running", "machine": "q35"}
+    answer = guest | {"namespace": "shop", "image": "tiny", "min_disk_gb": 1, "items": []}
     monkeypatch.setenv("FLEET_KEY", "unused")
-    monkeypatch.setattr(
-        Client, "request", lambda *_, **__: guest | {"namespace": "shop", "min_disk_gb": 1, "items": []}
-    )
+    monkeypatch.setattr(Client, "request", lambda *_, **__: answer)
 
     assert app.run(["instance", "create", "web", "--image", "tiny", "--wait"]) == 0
     assert "fleet instance console shop/web --attach" in capsys.readouterr().out
