@@ -15,6 +15,7 @@ import shutil
 import socket
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
@@ -53,6 +54,7 @@ CEPH_GB_MIN: Final = 4
 CEPH_GB_MAX: Final = 200
 UNPACKED_REDIS: Final = "root/usr/bin/redis-server"  # among the packages of the real hosts
 RECOVERY_SECONDS: Final = 3 * GOOD_PROBES_TO_RECOVER * PROBE_SECONDS  # a slow probe begins the count anew
+CACHE_WAIT_SECONDS_MAX: Final = 30  # a user may have set an hour
 SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
@@ -373,7 +375,7 @@ class LocalControlPlane:
         if self.ceph_cluster:
             self._await_ceph_pool(caller)
         if self.ceph:  # without the flag, the user's choice stays
-            caller.request("PUT", "/admin/config/NEW_DISKS_POOL", {"value": CEPH})
+            _send_new_disks_to_ceph(caller)
 
     def _await_nodes(self, caller: Client, names: set[str], earlier_samples: Mapping[str, str | None]) -> None:
         """A host of an earlier start is still `active`, so it must replace the sample whose time is given."""
@@ -414,6 +416,15 @@ class LocalControlPlane:
             return late
 
         self.processes.await_start(f"report the pool {CEPH}", without_pool, self.progress)
+
+
+def _send_new_disks_to_ceph(caller: Client) -> None:
+    """Return when every process of the API has the setting, so that the very first create follows it."""
+    if caller.request("GET", "/admin/config/NEW_DISKS_POOL")["value"] == CEPH:
+        return
+    caller.request("PUT", "/admin/config/NEW_DISKS_POOL", {"value": CEPH})
+    cache_seconds = float(caller.request("GET", "/admin/config/SCHEDULER_CACHE_TIMEOUT")["value"])
+    time.sleep(min(cache_seconds, CACHE_WAIT_SECONDS_MAX))
 
 
 def _failed_probes(caller: Client, node: str) -> str:
