@@ -82,6 +82,23 @@ class Qcow2Tables:
         is_written = offset and subclusters & 1 and not descriptor & _READS_AS_ZERO
         return self._read(offset, SECTOR) if is_written else b""
 
+    def read_disk(self, offset: int, length: int) -> bytes:
+        """For a file without a base or subclusters. What is unwritten, damaged or beyond the disk reads as zeros."""
+        content = b""
+        while len(content) < length:
+            cluster, start = divmod(offset + len(content), self._cluster_bytes)
+            content += self._cluster(cluster).ljust(self._cluster_bytes, b"\0")[start:]
+        return content[:length]
+
+    def _cluster(self, cluster: int) -> bytes:
+        if cluster * self._cluster_bytes >= self._header.disk_bytes:
+            return b""
+        descriptor = self._entry_of(cluster).descriptor
+        if descriptor & _COMPRESSED:
+            return self._unpacked(descriptor) or b""
+        offset = descriptor & _OFFSET_MASK
+        return self._read(offset, self._cluster_bytes) if offset and not descriptor & _READS_AS_ZERO else b""
+
     def allocation(self) -> Allocation:
         """Read all L2 tables, which have 16 million entries for each TiB."""
         import numpy as np  # noqa: PLC0415 - commands start faster without it
