@@ -17,6 +17,7 @@ from fleet.model.broken_host import Lack
 from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
+from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.hardware import Assignment
 from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs, interfaces_of
@@ -26,7 +27,6 @@ from fleet.model.migration import BANDWIDTH_MB_MAX
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.update import affinity_of
-from fleet.model.virtual_hardware import DiskBus, GuestFirmware, GuestOs, NicModel
 
 
 class WaitingAnswer(ResponseModel):

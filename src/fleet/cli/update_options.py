@@ -12,7 +12,7 @@ from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
-from fleet.cli.virtual_hardware import TABLET, merge_options
+from fleet.cli.virtual_hardware import HardwareOptions, merge_options
 from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.snapshot_coverage import PolicyUse
@@ -21,7 +21,7 @@ Texts = list[str] | None
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpdateOptions(RateOptions):
+class UpdateOptions(HardwareOptions, RateOptions):
     name: Annotated[str | None, Option(help="The new name")] = None
     tag: Annotated[Texts, Option(metavar="K[=V]", help="Add or change a tag; repeatable")] = None
     untag: Annotated[Texts, Option(metavar="K", help="Remove a tag; repeatable")] = None
@@ -38,7 +38,6 @@ class UpdateOptions(RateOptions):
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
     snapshot_policy: Annotated[PolicyUse | None, Option(help="Whether a snapshot policy may cover it")] = None
-    tablet: Annotated[bool | None, TABLET] = None
     drives: Annotated[bool | None, Option("--drives/--no-drives", help="Two CD-ROM drives, from its next start")] = None
     network: Annotated[Texts, Option(help="All networks of a stopped guest, as in a create; it leaves others")] = None
     floating: Annotated[
@@ -76,7 +75,7 @@ class UpdateOptions(RateOptions):
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(snapshot_policy=self.snapshot_policy, shutdown_seconds=self.shutdown_timeout)
-        merge_options(body, without_none(tablet=self.tablet, drives=self.drives))
+        merge_options(body, self.hardware_fields() | without_none(drives=self.drives))
         body |= self.rate_fields()
         body |= self._interface_fields()
         if not body:

@@ -98,7 +98,7 @@ class InstanceChanges(TypedDict, total=False):
     fixed_addresses: dict[str, dict[str, Any]]
     floating_addresses: dict[str, list[str]]
     filters: dict[str, bool]
-    virtual_hardware: dict[str, bool]
+    virtual_hardware: dict[str, Any]
     force: bool
     dry_run: bool
 

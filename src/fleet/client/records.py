@@ -89,7 +89,7 @@ class Instance(Record):
     pending_resize: PendingResize | None
     image: str
     cdroms: list[str] = field(default_factory=list)  # by drive; "" is an empty drive
-    virtual_hardware: dict[str, Any] = field(default_factory=dict)  # `firmware`, `seed`, `tablet` and `drives`
+    virtual_hardware: dict[str, Any] = field(default_factory=dict)  # as in a create, with every field
     snapshot: str | None
     snapshot_every_seconds: int
     snapshot_keep: int

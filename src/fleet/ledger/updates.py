@@ -18,6 +18,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
+from fleet.ledger import hardware_changes
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
@@ -47,7 +48,7 @@ from fleet.model.operation_params import EvacuationParams
 from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
 from fleet.model.stored_request import StoredRequest, without_fields
-from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
+from fleet.model.update import HARDWARE_FIELDS, PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
@@ -134,6 +135,11 @@ def update(
         if any(name in LIMIT_FIELDS for name in result.changed):
             for worker in WORKERS.scalars(conn, nodes=[charge.node_id for charge in held]):
                 require_enforceable(result.after.request, json.loads(worker), reported_network(before.guest))
+        if changed := HARDWARE_FIELDS.intersection(result.changed):
+            workers = [json.loads(worker) for worker in WORKERS.scalars(conn, nodes=node_ids)]
+            hardware_changes.require_changeable(
+                conn, before, result.after, changed=changed, is_moving=len(held) > 1, workers=workers
+            )
         if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
             if len(held) > 1:
                 problem = "the instance is being moved; change its tags, rules, labels or pin when that has ended"

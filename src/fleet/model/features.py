@@ -1,6 +1,8 @@
 """What a worker can do beyond the oldest supported release, and what an instance or an operation may need of it."""
 
+from collections.abc import Iterable
 from enum import StrEnum
+from typing import Final
 
 
 class Feature(StrEnum):
@@ -46,3 +48,27 @@ class Feature(StrEnum):
     SERIAL = "serial"  # gives a guest a serial number in its SMBIOS
     SECURE_BOOT = "secure_boot"  # has the firmware for Secure Boot, and variables with enrolled keys
     TPM = "tpm"  # has swtpm, and takes the state of a guest's TPM along
+
+
+# For the other features, an upgrade of the worker is enough.
+_OF_THE_HOST: Final[dict[str, str]] = {
+    Feature.UEFI: "the UEFI firmware (package ovmf)",
+    Feature.SECURE_BOOT: "the Secure Boot firmware (package ovmf)",
+    Feature.TPM: "a TPM (swtpm and the helper sf-tpm)",
+    Feature.SATA: "SATA",
+    Feature.E1000E: "the network card e1000e",
+    Feature.VMXNET3: "the network card vmxnet3",
+    Feature.GUEST_OS: "the devices for Windows",
+}
+
+
+def lacking_in_words(features: Iterable[str]) -> str:
+    """Name what a node needs to get these features."""
+    names = sorted(features)
+    if Feature.DRIVES in names:  # its worker is older than any choice of hardware, so the host may have the rest
+        names = [name for name in names if name not in _OF_THE_HOST]
+    words = [_OF_THE_HOST[name] for name in names if name in _OF_THE_HOST]
+    of_worker = [f"`{name}`" for name in names if name not in _OF_THE_HOST]
+    if of_worker:
+        words.append(f"a newer worker (for {', '.join(of_worker)})")
+    return " and ".join(words)

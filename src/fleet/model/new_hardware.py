@@ -1,17 +1,26 @@
-"""The virtual hardware of a new instance. What its request leaves out follows from what the guest boots.
+"""The virtual hardware of a new instance. What its request leaves out follows from what the guest boots, and from `os`.
 
 | it boots from           | firmware         | seed           | tablet         | drives                      |
 |-------------------------|------------------|----------------|----------------|-----------------------------|
 | an image                | the image's      | yes            | no             | with `cdroms`               |
 | a snapshot              | the snapshot's   | the snapshot's | the snapshot's | the snapshot's, or `cdroms` |
 | a disc, on a blank disk | the first disc's | no             | yes            | yes                         |
+
+| `os`    | disk_bus on amd64 | nic_model | seed     | tablet   | clock    | on a blank disk with UEFI |
+|---------|-------------------|-----------|----------|----------|----------|---------------------------|
+| linux   | virtio            | virtio    | as above | as above | utc      |                           |
+| windows | sata              | e1000e    | no       | yes      | required | Secure Boot and a TPM     |
+| other   | sata              | e1000e    | no       | yes      | utc      |                           |
+
+A snapshot's hardware outranks these defaults, unless the request names another `os` than the snapshot.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from fleet.model.arch import ARM64
 from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.request import InstanceRequest
@@ -38,15 +47,17 @@ def with_virtual_hardware(
         first_disc = next(filter(None, discs), None)
         _require_installable(request, first_disc)
         arch = first_disc.arch if first_disc else arch  # the request keeps it, because the disc will be ejected
-        values = _for_installer(first_disc) | values
-    if values.get("firmware") == Firmware.BIOS and (image.arch if image else arch) == ARM64:
-        raise invalid(_FIRMWARE_FIELD, "arm64 has no BIOS; choose uefi")
+        values = _for_installer(values, first_disc) | values
+    guest_arch = image.arch if image else arch
+    values = _for_system(values, guest_arch) | values
     if image is not None and not request.snapshot and values.get("firmware") == image.firmware:
         del values["firmware"]  # then any worker can run it
     hardware = VirtualHardware(**values)
+    hardware.require_possible(arch=guest_arch, implied=image.firmware if image else Firmware.BIOS)
     for name in ("ssh_keys", "user_data"):
         if getattr(request, name) and not hardware.seed:
-            raise invalid(name, "cannot reach a guest without a cloud-init seed, such as one from an ISO")
+            problem = "cannot reach a guest without a cloud-init seed, such as one from an ISO"
+            raise invalid(name, f"{problem}; add --seed if its system reads a seed")
     changes = {"virtual_hardware": hardware, "cdroms": without_empty_end(request.cdroms), "arch": arch}
     return request.model_copy(update=changes)
 
@@ -62,22 +73,51 @@ def _require_installable(request: InstanceRequest, first_disc: Image | None) -> 
         raise invalid("arch", f"the ISO {first_disc.name} is for {first_disc.arch}, not for {request.arch}")
 
 
-def _for_installer(first_disc: Image | None) -> dict[str, Any]:
-    return {"firmware": first_disc.firmware if first_disc else None, "seed": False, "tablet": True}
+def _for_installer(given: Mapping[str, Any], first_disc: Image | None) -> dict[str, Any]:
+    firmware = GuestFirmware(first_disc.firmware) if first_disc else None
+    defaults: dict[str, Any] = {"firmware": firmware, "seed": False, "tablet": True}
+    if given.get("os") is GuestOs.WINDOWS:  # the installer of Windows 11 asks for Secure Boot and a TPM
+        if firmware is not GuestFirmware.BIOS:
+            defaults["firmware"] = GuestFirmware.SECURE
+        defaults["tpm"] = given.get("firmware", defaults["firmware"]) is not GuestFirmware.BIOS
+    return defaults
+
+
+def _for_system(given: Mapping[str, Any], arch: str) -> dict[str, Any]:
+    system = given.get("os", GuestOs.LINUX)
+    if system is GuestOs.LINUX:
+        return {}
+    if system is GuestOs.WINDOWS and "clock" not in given:
+        problem = "is required for Windows, which keeps local time in its clock"
+        raise invalid(
+            "virtual_hardware.clock", f"{problem}; give the guest's zone, as in --clock Europe/Berlin, or utc"
+        )
+    disk_bus = DiskBus.VIRTIO if arch == ARM64 else DiskBus.SATA
+    return {"disk_bus": disk_bus, "nic_model": NicModel.E1000E, "seed": False, "tablet": True}
 
 
 def as_in_snapshot(request: InstanceRequest, snapshot: DiskSnapshot, saved: StoredRequest) -> InstanceRequest:
     """Give a create the hardware for which the snapshot's system is set up. `saved` is the request of its instance."""
-    values = request.virtual_hardware.given()
-    if values.get("firmware") not in {None, snapshot.firmware}:
+    wanted = request.virtual_hardware
+    original = VirtualHardware.of(saved)
+    if wanted.disk_firmware not in {None, snapshot.firmware}:
         raise invalid(_FIRMWARE_FIELD, f"the disk of snapshot {snapshot.name} boots with {snapshot.firmware}")
-    if "virtual_hardware" not in saved:
+    turns_secure = wanted.firmware is GuestFirmware.SECURE and original.firmware is not GuestFirmware.SECURE
+    if turns_secure and snapshot.variables_sha256 and not snapshot.is_imported:
+        problem = f"the UEFI variables of snapshot {snapshot.name} have no keys for Secure Boot"
+        raise invalid(_FIRMWARE_FIELD, f"{problem}; create the instance with uefi, and then update its firmware")
+    values = wanted.given()
+    if "virtual_hardware" not in saved and not values:
         return request
-    values = VirtualHardware.of(saved).given() | values
+    # A stored record leaves out each default, but the virtio disk of a Windows guest was a choice too.
+    has_same_system = values.get("os", original.os) is original.os
+    values = (dict(original) if has_same_system else original.given()) | values
     arch = request.arch
     if snapshot.image_id is None:  # nothing else tells placement how it boots
-        values["firmware"] = snapshot.firmware
+        values["firmware"] = values.get("firmware") or GuestFirmware(snapshot.firmware)
         arch = arch or saved.get("arch", "")
-    if not snapshot.image and "drives" in saved["virtual_hardware"]:
+    if not snapshot.image and original.drives:
         values["drives"] = True  # see `has_blank_disk`
+    elif request.cdroms:
+        values["drives"] = wanted.given().get("drives", True)
     return request.model_copy(update={"virtual_hardware": VirtualHardware(**values), "arch": arch})

@@ -7,6 +7,7 @@ import pydantic
 from pydantic import Field
 
 from fleet.model.body_problems import StrictModel, problems_of
+from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.interface_update import InterfaceUpdate, interface_values
 from fleet.model.json_schemas import without_defaults
@@ -26,7 +27,7 @@ from fleet.model.request import (
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.snapshot_coverage import PolicyUse
 from fleet.model.stored_request import StoredRequest, only_fields, without_fields
-from fleet.model.virtual_hardware import VirtualHardware, has_blank_disk
+from fleet.model.virtual_hardware import UTC_CLOCK, Clock, Serial, VirtualHardware, has_blank_disk
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
@@ -44,16 +45,30 @@ class PlacementUpdate(StrictModel):
 class VirtualHardwareUpdate(StrictModel, json_schema_extra=without_defaults):
     """The guest gets these at its next start. A field that is left out keeps its value."""
 
+    os: GuestOs = Field(default=GuestOs.LINUX, strict=False, description="It changes no other field")
+    disk_bus: DiskBus = Field(default=DiskBus.VIRTIO, strict=False)
+    nic_model: NicModel = Field(default=NicModel.VIRTIO, strict=False)
+    firmware: GuestFirmware = Field(default=GuestFirmware.BIOS, strict=False)
+    tpm: bool = False
+    clock: Clock = UTC_CLOCK
+    serial: Serial = ""
     tablet: bool = False
     drives: bool = False
 
+    @property
+    def changes(self) -> dict[str, Any]:
+        return self.model_dump(mode="json", exclude_unset=True)
+
     def applied_to(self, stored: StoredRequest) -> Mapping[str, Any]:
-        changes = self.model_dump(exclude_unset=True)
+        changes = self.changes
         if changes.get("drives") is False and has_blank_disk(stored):
             raise invalid("virtual_hardware.drives", "a guest without an image keeps its drives")
         if changes.get("drives") is False and stored.get("cdroms"):
             raise invalid("virtual_hardware.drives", "eject its discs first, with `fleet instance cdrom eject`")
         return {**stored.get("virtual_hardware", {}), **changes}
+
+
+HARDWARE_FIELDS: Final = frozenset(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)
 
 
 class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):

@@ -2,16 +2,17 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from enum import StrEnum
 from itertools import zip_longest
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field
 
+from fleet.model.arch import ARM64
 from fleet.model.body_problems import StrictModel
 from fleet.model.features import Feature
+from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.image import Firmware
-from fleet.model.input_errors import shown
+from fleet.model.input_errors import invalid, shown
 from fleet.model.labels import LABEL_SYNTAX, is_label
 from fleet.model.stored_request import StoredRequest
 
@@ -20,35 +21,6 @@ UTC_CLOCK: Final = "utc"
 SERIAL_LENGTH_MAX: Final = 64
 ZONE_LENGTH_MAX: Final = 64
 _ZONE_NAME: Final = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
-
-
-class GuestOs(StrEnum):
-    LINUX = "linux"
-    WINDOWS = "windows"
-    OTHER = "other"
-
-
-class DiskBus(StrEnum):
-    VIRTIO = "virtio"
-    SATA = "sata"
-
-
-class NicModel(StrEnum):
-    VIRTIO = "virtio"
-    E1000E = "e1000e"
-    VMXNET3 = "vmxnet3"
-
-
-class GuestFirmware(StrEnum):
-    """What a guest boots with. `Firmware` is what a disk is laid out for."""
-
-    BIOS = "bios"
-    UEFI = "uefi"
-    SECURE = "secure"  # UEFI with Secure Boot
-
-    @property
-    def of_disk(self) -> Firmware:
-        return Firmware.BIOS if self is GuestFirmware.BIOS else Firmware.UEFI
 
 
 def _clock(text: str) -> str:
@@ -121,6 +93,16 @@ class VirtualHardware(StrictModel):
             Feature.SERIAL: bool(self.serial),
         }
         return {feature for feature, needed in is_needed.items() if needed}
+
+    def require_possible(self, *, arch: str, implied: Firmware | None) -> None:
+        """Refuse what no node can run. `implied` is the firmware of a record that names none; None: it is unknown."""
+        firmware = self.disk_firmware or implied
+        if arch == ARM64 and self.firmware is GuestFirmware.BIOS:
+            raise invalid("virtual_hardware.firmware", "arm64 has no BIOS; choose uefi")
+        if arch == ARM64 and self.disk_bus is DiskBus.SATA:
+            raise invalid("virtual_hardware.disk_bus", "arm64 has no SATA; choose virtio")
+        if self.tpm and firmware is Firmware.BIOS:
+            raise invalid("virtual_hardware.tpm", "needs the firmware uefi or secure, but the guest boots with bios")
 
     def given(self) -> dict[str, Any]:
         """Return the values that its author has chosen, even if they equal the default."""

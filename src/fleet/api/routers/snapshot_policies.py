@@ -12,7 +12,6 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
-from fleet.api.time_zones import checked_zone
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
 from fleet.model.body_problems import StrictModel
@@ -26,6 +25,7 @@ from fleet.model.snapshot_policy import CLUSTER, SnapshotPolicy
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.base.time_zones import checked_zone
 
 router = make_router("snapshots")
 _OWNER: Final = "default: the cluster for the admin, and a tenant's own namespace"

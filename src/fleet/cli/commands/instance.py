@@ -40,6 +40,7 @@ from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
 from fleet.cli.state_text import describe_state
 from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
 from fleet.cli.update_options import UpdateOptions
+from fleet.cli.virtual_hardware import lacks_seed
 from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
@@ -166,7 +167,7 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
         note(f"--node pins the instance to {pin}: a drain or a maintenance moves it only with --ignore-pins")
     if waiting.wait:
         print_login(cli, instance, is_booting=True)
-    elif body.get("cdroms") or (body.get("virtual_hardware") or {}).get("seed") is False:
+    elif body.get("cdroms") or lacks_seed(body.get("virtual_hardware") or {}):
         names = {"name": body.get("name") or created["uuid"], "namespace": body.get("namespace") or cli.namespace}
         print_screen(cli, created | names, "Once the guest runs, use its screen.")
 

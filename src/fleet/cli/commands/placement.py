@@ -38,11 +38,10 @@ from fleet.cli.sizes import (
     new_cpus,
     parse_sizes,
 )
-from fleet.cli.virtual_hardware import TABLET, merge_options
+from fleet.cli.virtual_hardware import HARDWARE_OPTIONS, HardwareOptions, merge_options
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.image import Firmware
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
@@ -102,12 +101,8 @@ class GuestOptions:
     max_memory: Annotated[int | None, MAX_MEMORY] = None
     image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
     cdrom: Annotated[list[str] | None, Option(metavar="ISO", help=CDROM_HELP, autocompletion=images)] = None
-    firmware: Annotated[
-        Firmware | None, Option(case_sensitive=False, help="Default: that of the image, or of the first disc")
-    ] = None
-    tablet: Annotated[bool | None, TABLET] = None
     seed: Annotated[
-        bool | None, Option("--seed/--no-seed", help="Settings for cloud-init; default: yes, except on a blank disk")
+        bool | None, Option("--seed/--no-seed", help="Settings for cloud-init; default: for Linux from an image")
     ] = None
     snapshot: Annotated[
         str | None, Option(help="Start with this snapshot's disks, by default in its size", autocompletion=snapshots)
@@ -122,7 +117,7 @@ class GuestOptions:
 
 
 @dataclass(frozen=True, kw_only=True)
-class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
+class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOptions):
     node: Annotated[str | None, node_option("Only on this node")] = None
     affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Tags that neighbours must or should have")] = None
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None
@@ -162,7 +157,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, GuestOptions):
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
         body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
-        merge_options(body, {name: given.pop(name) for name in ("firmware", "tablet", "seed") if name in given})
+        merge_options(body, {name: given.pop(name) for name in (*HARDWARE_OPTIONS, "seed") if name in given})
         if "data_disk" in given:
             has_snapshot = self.snapshot or body.get("snapshot")
             given["data_disk"] = option_disks(given["data_disk"], need_sizes=not has_snapshot)

@@ -21,10 +21,11 @@ from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate, VirtualHardwareUpdate
+from fleet.model.update import HARDWARE_FIELDS, PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
+from fleet.services.base.time_zones import require_known_clock
 from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.engine.submit import own_instance
 from fleet.services.operations.obstacles import Situation, When, require_machine
@@ -34,7 +35,6 @@ from fleet.services.scheduling.place import Refusal
 TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
-HARDWARE_FIELDS: Final = frozenset(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)
 # These decide where an evacuation can put the instance.
 RESTART_FIELDS: Final = PLACEMENT_FIELDS | {
     "protected",
@@ -128,9 +128,11 @@ def _require_able_worker(db: Database, instance: InstanceView, wanted: InstanceU
     if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
         require_machine(instance)
         require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
-    if wanted.virtual_hardware.tablet or wanted.virtual_hardware.drives:
+    if any(
+        getattr(instance.virtual_hardware, name) != value for name, value in wanted.virtual_hardware.changes.items()
+    ):
         _require_own_domain(instance)
-        require_feature(db, instance.node, Feature.DRIVES)
+        require_known_clock(wanted.virtual_hardware.clock)
 
 
 def _require_own_domain(instance: InstanceView) -> None:

@@ -36,6 +36,7 @@ from fleet.model.request import (
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
+from fleet.services.base.time_zones import require_known_clock
 from fleet.services.disk_snapshots import catalogue, history, reading
 from fleet.services.images import discs
 from fleet.services.operations.creation import addresses, joining
@@ -270,6 +271,7 @@ def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[
 
 def with_defaults(ctx: Context, request: InstanceRequest, image: Image | None) -> InstanceRequest:
     """They apply once. The stored request has the result, so a later change of a setting changes no instance."""
+    require_known_clock(request.virtual_hardware.clock)
     request = with_virtual_hardware(request, image, discs.named_in(ctx.database, request.cdroms))
     config = ctx.configuration()
     return with_restart(with_pools(request, config.new_disks_pool), config.default_restart)

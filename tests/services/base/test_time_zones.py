@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.api.time_zones import checked_zone
+from fleet.services.base.time_zones import checked_zone
 
 
 @pytest.mark.parametrize("name", ["", "Mars/Olympus", "Europe", "localtime"])

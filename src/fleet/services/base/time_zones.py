@@ -3,8 +3,9 @@
 from functools import cache
 from zoneinfo import available_timezones
 
-from fleet.model.input_errors import shown
+from fleet.model.input_errors import invalid, shown
 from fleet.model.spelling import suggestion
+from fleet.model.virtual_hardware import UTC_CLOCK
 
 
 def checked_zone(name: str) -> str:
@@ -12,6 +13,16 @@ def checked_zone(name: str) -> str:
         hint = suggestion(name, _zones(), 0.8) or "; write for example Europe/Berlin or UTC"
         raise ValueError(f"{shown(name)} is not a known time zone{hint}")
     return name
+
+
+def require_known_clock(clock: str) -> None:
+    """A node would take a zone that it does not know for UTC, without a word."""
+    if clock == UTC_CLOCK:
+        return
+    try:
+        checked_zone(clock)
+    except ValueError as error:
+        raise invalid("virtual_hardware.clock", str(error)) from None
 
 
 @cache
