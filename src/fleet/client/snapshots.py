@@ -165,10 +165,14 @@ class Snapshots:
         root: StrPath,
         data_disks: Mapping[str, StrPath] | None = None,
         *,
+        variables: StrPath | None = None,
         on_progress: OnImportProgress | None = None,
         **options: Unpack[ImportOptions],
     ) -> Snapshot:
-        """Make a snapshot of qcow2 files that name no other file. `fleet snapshot import` converts other formats."""
+        """Make a snapshot of qcow2 files that name no other file. `fleet snapshot import` converts other formats.
+
+        `variables` is a raw file with the UEFI variables of a guest from OVMF with the nodes' flash size.
+        """
         if ROOT in (data_disks or {}):
             raise InvalidArgument(f"{ROOT} is the name of the root disk", "give the data disk another one")
         paths = {disk: Path(file) for disk, file in {ROOT: root, **(data_disks or {})}.items()}
@@ -180,12 +184,19 @@ class Snapshots:
 
         data_files = {disk: files[disk] for disk in data_disks or {}}
         body = without_none(name=name, root=files[ROOT], data_disks=data_files, **options)
+        if variables is not None:
+            variables = Path(variables)
+            sha256 = file_sha256(variables, lambda: None)
+            body["variables"] = {"size_bytes": variables.stat().st_size, "sha256": sha256}
         uuid = self._session.request("POST", "/snapshot-imports", body)["uuid"]
         on_sent = _chunk_counter("sent", total_bytes, on_progress)
         try:
             for disk, path in paths.items():
                 upload = FileBody(path, files[disk]["size_bytes"], on_sent)
                 self._session.request("PUT", f"/snapshot-imports/{uuid}/disks/{disk}", upload, timeout=STORE_SECONDS)
+            if variables is not None:
+                upload = FileBody(variables, body["variables"]["size_bytes"])
+                self._session.request("PUT", f"/snapshot-imports/{uuid}/variables", upload, timeout=STORE_SECONDS)
             completed = self._session.request("POST", f"/snapshot-imports/{uuid}/complete", timeout=STORE_SECONDS)
         except BaseException:
             with suppress(ClientError):  # then the import expires

@@ -109,6 +109,23 @@ def test_only_the_announced_and_self_contained_files_are_stored(site: Outage, te
     assert (listed(site), store_of(site).uuids(), store_of(site).incoming_uuids()) == ([], set(), set())
 
 
+def test_uefi_variables_become_part_of_the_snapshot(site: Outage, tenant: Tenant) -> None:
+    content = b"boot entries"
+    variables = {"size_bytes": len(content), "sha256": hashlib.sha256(content).hexdigest()}
+    assert "need the firmware uefi" in tenant.begin(variables=variables)["detail"]
+    unannounced = tenant.begin("plain", firmware="uefi")["uuid"]
+    assert tenant.api.put(f"/snapshot-imports/{unannounced}/variables", content=content).status_code == 404
+    uuid = tenant.begin(firmware="uefi", variables=variables)["uuid"]
+    assert "the variables did not arrive" in tenant.finish(uuid).text
+    assert "SHA-256" in tenant.api.put(f"/snapshot-imports/{uuid}/variables", content=content.upper()).text
+
+    assert tenant.api.put(f"/snapshot-imports/{uuid}/variables", content=content).status_code == 204
+    assert tenant.complete(uuid).json()["state"] == "ready"
+
+    with store_of(site).open(catalogue.find(site.db, uuid, "ci"), "variables") as stored:
+        assert stored.read() == content
+
+
 def test_other_tenants_and_read_only_keys_are_refused(tenant: Tenant) -> None:
     assert tenant.begin(namespace="system")["status"] == 404
     uuid = tenant.begin()["uuid"]

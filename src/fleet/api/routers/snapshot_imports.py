@@ -29,6 +29,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import imports
+from fleet.services.disk_snapshots.checks import VARIABLES_BYTES_MAX
 
 router = make_router("snapshots", "/snapshot-imports")
 _threads: Final = CapacityLimiter(4)  # imports must not hold up other requests, or the transfers of nodes
@@ -56,9 +57,17 @@ class ImportFile(StrictModel):
     sha256: str = Field(pattern="^[0-9a-f]{64}$")
 
 
+class ImportVariables(StrictModel):
+    """A raw file with UEFI variables: OVMF's, of the nodes' flash size, or only the store within it."""
+
+    size_bytes: int = Field(ge=1, le=VARIABLES_BYTES_MAX)
+    sha256: str = Field(pattern="^[0-9a-f]{64}$")
+
+
 class ImportBody(ImportOptions):
     root: ImportFile
     data_disks: dict[DiskName, ImportFile] = Field(default_factory=dict, max_length=DATA_DISKS_MAX, fail_fast=True)
+    variables: ImportVariables | None = Field(None, description="Default: the guest begins with empty variables")
 
 
 def _new_import(ctx: Context, caller: Caller, options: ImportOptions) -> imports.NewImport:
@@ -90,7 +99,12 @@ async def begin_import(ctx: ContextDep, caller: CallerDep, body: ImportBody) -> 
     files = {ROOT: body.root, **body.data_disks}
     disks = [Disk(name, file.size_gb) for name, file in files.items()]
     contents = {name: Content(file.size_bytes, file.sha256) for name, file in files.items()}
-    return answer_of(await run_sync(imports.begin, ctx, wanted, disks, contents, limiter=_threads))
+    variables = None
+    if body.variables is not None:
+        if wanted.firmware is not Firmware.UEFI:
+            raise invalid("variables", "need the firmware uefi")
+        variables = Content(body.variables.size_bytes, body.variables.sha256)
+    return answer_of(await run_sync(imports.begin, ctx, wanted, disks, contents, variables, limiter=_threads))
 
 
 @router.put(
@@ -106,6 +120,21 @@ async def upload_disk(request: Request, ctx: ContextDep, caller: CallerDep, uuid
     snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
     upload = await run_sync(imports.ImportUpload, ctx, snapshot, disk, limiter=_threads)
     await receive(request, upload, _threads)  # it keeps its place in the overload guard, which so bounds their number
+
+
+@router.put(
+    "/{uuid}/variables",
+    operation_id="snapshot_import_upload_variables",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404, 409),
+    openapi_extra={"requestBody": {"required": True, **FILE_CONTENT}},
+)
+async def upload_variables(request: Request, ctx: ContextDep, caller: CallerDep, uuid: ImportPath) -> None:
+    """Send the UEFI variables of an import, with the size and SHA-256 that were announced."""
+    snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
+    upload = await run_sync(imports.ImportUpload, ctx, snapshot, None, limiter=_threads)
+    await receive(request, upload, _threads)
 
 
 @router.post("/{uuid}/complete", operation_id="snapshot_import_complete", responses=errors(404, 409))

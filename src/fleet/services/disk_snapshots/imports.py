@@ -21,7 +21,7 @@ from fleet.ledger.records import images
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.model.descent import new_disk
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, VARIABLES, Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, NameTaken, NotFound
 from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, without_file
@@ -52,7 +52,13 @@ def check(ctx: Context, wanted: NewImport) -> None:
     _require_possible(ctx, proven_store(ctx), _new_snapshot(ctx, wanted))
 
 
-def begin(ctx: Context, wanted: NewImport, disks: Sequence[Disk], contents: Mapping[str, Content]) -> DiskSnapshot:
+def begin(
+    ctx: Context,
+    wanted: NewImport,
+    disks: Sequence[Disk],
+    contents: Mapping[str, Content],
+    variables: Content | None = None,
+) -> DiskSnapshot:
     """`disks` has the root disk first, and `contents` the file of each by its name."""
     db = ctx.database
     store = proven_store(ctx)
@@ -61,6 +67,8 @@ def begin(ctx: Context, wanted: NewImport, disks: Sequence[Disk], contents: Mapp
     snapshot = replace(
         snapshot, disk_gb=root.size_gb, data_disks=tuple(data_disks), disk_ids={} if data_disks else None
     )
+    if variables is not None:
+        snapshot = snapshot.with_part(VARIABLES, variables)
     for earlier in disk_snapshots.listing(db, wanted.namespace, 1, name=wanted.name, state=DiskSnapshotState.CREATING):
         if _is_repeat(snapshot, earlier):
             return earlier
@@ -148,11 +156,18 @@ def find(db: Database, uuid: str, namespace: str | None) -> DiskSnapshot:
 class ImportUpload(Upload):
     """It keeps its import alive, and removes an earlier upload of the same disk: only one has space reserved."""
 
-    def __init__(self, ctx: Context, snapshot: DiskSnapshot, disk_name: str) -> None:
+    def __init__(self, ctx: Context, snapshot: DiskSnapshot, disk_name: str | None) -> None:
+        """Without `disk_name`, it takes the UEFI variables."""
         if snapshot.state is DiskSnapshotState.READY:
             raise Conflict(f"snapshot {snapshot.name} is complete, and never changes", state=str(snapshot.state))
-        reserved = catalogue.content_of(snapshot, disk_name)
-        part = snapshot.part_of(disk_name)
+        if disk_name is not None:
+            reserved = catalogue.content_of(snapshot, disk_name)
+            part = snapshot.part_of(disk_name)
+        elif VARIABLES in snapshot.contents:
+            reserved = snapshot.contents[VARIABLES]
+            part = VARIABLES
+        else:
+            raise NotFound(f"the import of snapshot {snapshot.name} has announced no variables", missing="variables")
         self._ctx = ctx
         self._renew(snapshot.uuid)
         store = DiskSnapshotStore(ctx.settings)
