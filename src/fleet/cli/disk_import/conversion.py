@@ -1,14 +1,16 @@
 """Converting an inspected disk with qemu-img."""
 
+import json
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from fleet.cli.disk_import import vmdk
-from fleet.cli.disk_import.formats import SourceDisk
+from fleet.cli.disk_import.formats import NetworkDisk, SourceDisk
 from fleet.cli.outcome import Misused
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.units import MIB
@@ -25,25 +27,38 @@ def require_qemu_img() -> None:
         raise Misused("an import needs qemu-img on this machine", "install the package qemu-utils, or qemu-img")
 
 
-def convert(source: SourceDisk, target: Path, on_percent: Callable[[int], None]) -> Facts:
+def convert(source: SourceDisk | NetworkDisk, target: Path, on_percent: Callable[[int], None]) -> Facts:
     """Write a compressed qcow2 that names no other file. The source is only read."""
 
     def watch(percent: int) -> None:
         _require_space(target.parent)
         on_percent(percent)
 
-    with tempfile.TemporaryDirectory(prefix="fleet-import-") as links:
-        # An absolute path is taken neither for an option nor for a protocol, such as `nbd:`.
-        path = vmdk.write_descriptor(Path(links), source.extents) if source.extents else source.path.absolute()
-        _require_sound(source, path)
+    with _address_of(source) as address:
+        _require_sound(source, address)
         try:
-            qemu_img.compress_file(path, source.format, target.absolute(), watch)
+            qemu_img.compress_file(address, source.format, target.absolute(), watch)
         except HypervisorError as error:
             _require_space(target.parent)
-            raise BadImage(f"{source.path} cannot be converted: {error.detail}") from None
+            raise BadImage(f"{source.name} cannot be converted: {error.detail}") from None
     on_percent(100)
     with target.open("rb") as file:
-        return read_facts(file, f"the copy of {source.path}", target.stat().st_size)
+        return read_facts(file, f"the copy of {source.name}", target.stat().st_size)
+
+
+def disk_bytes(source: SourceDisk | NetworkDisk) -> int:
+    """Return the size that its guest sees. This fails on a file that a running QEMU has locked."""
+    with _address_of(source) as address:
+        description = _ask(source, ["info", "--output=json", "-f", source.format, address])
+    return int(json.loads(description)["virtual-size"])
+
+
+def read_start(source: SourceDisk | NetworkDisk, size_bytes: int) -> bytes:
+    """Return at most so many bytes from the start of the disk."""
+    with _address_of(source) as address, tempfile.TemporaryDirectory(prefix="fleet-import-") as temporary:
+        target = Path(temporary, "start").absolute()
+        _ask(source, ["dd", "-f", source.format, f"bs={size_bytes}", "count=1", f"if={address}", f"of={target}"])
+        return target.read_bytes()
 
 
 def _require_space(folder: Path) -> None:
@@ -51,10 +66,34 @@ def _require_space(folder: Path) -> None:
         raise Misused(f"{folder.parent} has less than {FREE_BYTES_MIN // MIB} MiB left", OTHER_FOLDER)
 
 
-def _require_sound(source: SourceDisk, path: Path) -> None:
+@contextmanager
+def _address_of(source: SourceDisk | NetworkDisk) -> Iterator[str]:
+    """Yield its name for qemu-img. An absolute path is taken neither for an option nor for a protocol, as `nbd:`."""
+    if isinstance(source, NetworkDisk):
+        yield source.address
+        return
+    with tempfile.TemporaryDirectory(prefix="fleet-import-") as links:
+        if source.window is not None:
+            link = Path(links, "archive")  # JSON cannot hold a name that is not UTF-8
+            link.symlink_to(source.path.absolute())
+            yield source.window.address(link)
+        elif source.extents:
+            yield str(vmdk.write_descriptor(Path(links), source.extents))
+        else:
+            yield str(source.path.absolute())
+
+
+def _require_sound(source: SourceDisk | NetworkDisk, address: str) -> None:
     """This finds damaged tables, the missing blocks of a VHDX, and the lock of a running QEMU."""
-    command = [qemu_img.PROGRAM, "check", "-q", "-f", source.format, str(path)]
+    _ask(source, ["check", "-q", "-f", source.format, address], _SOUND_STATUSES)
+
+
+def _ask(source: SourceDisk | NetworkDisk, arguments: Sequence[str], good_statuses: Container[int] = (0,)) -> bytes:
+    command = [qemu_img.PROGRAM, *arguments]
     ended = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    if ended.returncode not in _SOUND_STATUSES:
-        problem = ended.stderr.decode(errors="replace").strip().partition("\n")[0]
-        raise BadImage(f"{source.path} is damaged or in use ({problem}); shut its guest down, and copy it again")
+    if ended.returncode in good_statuses:
+        return ended.stdout
+    problem = ended.stderr.decode(errors="replace").strip().partition("\n")[0]
+    if isinstance(source, NetworkDisk):
+        raise BadImage(f"{source.name} cannot be read ({problem})")
+    raise BadImage(f"{source.name} is damaged or in use ({problem}); shut its guest down, and copy it again")

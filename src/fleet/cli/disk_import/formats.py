@@ -9,10 +9,11 @@ import stat
 import struct
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, ClassVar, Final
 from uuid import UUID
 
 from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk
+from fleet.cli.disk_import.window import Window
 from fleet.client.errors import reason
 from fleet.model.image import ImageFormat
 from fleet.storage.formats.boot_sector import SECTOR, has_boot_signature
@@ -63,25 +64,79 @@ _VHDX_PARENT_LOCATOR: Final = UUID("a8d35f2d-b30b-454d-abf7-d3d84834ab0c").bytes
 
 
 @dataclass(frozen=True, slots=True)
+class NetworkDisk:
+    """A raw disk that only qemu-img can open."""
+
+    name: str
+    address: str
+    format: ClassVar[str] = "raw"
+
+
+@dataclass(frozen=True, slots=True)
 class SourceDisk:
     path: Path
     format: str  # as qemu-img names it
     extents: tuple[vmdk.Extent, ...] = ()  # of a VMDK whose data is in further files
     is_unclean: bool = False  # its header says that a hypervisor has not closed it
+    window: Window | None = None  # `path` is an archive, and the disk this part of it
+
+    @property
+    def name(self) -> str:
+        return str(self.path) if self.window is None else f"{self.window.name} in {self.path}"
+
+
+def inspect_member(archive: Path, window: Window) -> SourceDisk | None:
+    """Like `inspect`, for the formats that archives usually hold. None: it must be unpacked first."""
+    name = f"{window.name} in {archive}"
+    if window.size_bytes % SECTOR:  # qemu-img opens no such window
+        return None
+    try:
+        with archive.open("rb") as whole, window.within(whole) as file:
+            head = file.read(HEAD_BYTES)
+            if head.startswith(QCOW2_MAGIC):
+                read_new_facts(file, name, window.size_bytes)
+                is_unclean = bool(Qcow2Header.parse(head).features & DIRTY_FEATURE)
+                return SourceDisk(archive, "qcow2", is_unclean=is_unclean, window=window)
+            if head.startswith(sparse_vmdk.MAGIC):
+                header = sparse_vmdk.checked_header_in(file, name)
+                vmdk.check_single_file(Path(name), head)
+                return SourceDisk(archive, "vmdk", is_unclean=header.is_unclean, window=window)
+    except OSError as error:
+        raise BadImage(f"{archive} cannot be read: {reason(error)}") from None
+    return None
+
+
+def inspect_raw(path: Path) -> SourceDisk:
+    """For a disk that its hypervisor calls raw. Its guest may have written any header into it."""
+    try:
+        _require_disk_file(path)
+        with path.open("rb") as file:
+            head = file.read(HEAD_BYTES)
+            size_bytes = file.seek(0, os.SEEK_END)
+    except OSError as error:
+        raise BadImage(f"{path} cannot be read: {reason(error)}") from None
+    if not size_bytes:
+        raise BadImage(f"{path} is empty")
+    require_size(str(path), size_bytes, raw_length.recorded_bytes(head))
+    return SourceDisk(path, "raw")
 
 
 def inspect(path: Path, *, is_root: bool) -> SourceDisk:
     """Raise BadImage unless the file or block device is a whole disk in a supported format."""
     try:
-        mode = path.stat().st_mode
-        if not stat.S_ISREG(mode) and not stat.S_ISBLK(mode):
-            raise BadImage(f"{path} is neither a regular file nor a block device")
+        _require_disk_file(path)
         with path.open("rb") as file:
             source = _identify(file, path, is_root=is_root)
         guest_folder.require_no_snapshot(path)
     except OSError as error:
         raise BadImage(f"{error.filename or path} cannot be read: {reason(error)}") from None
     return source
+
+
+def _require_disk_file(path: Path) -> None:
+    mode = path.stat().st_mode
+    if not stat.S_ISREG(mode) and not stat.S_ISBLK(mode):
+        raise BadImage(f"{path} is neither a regular file nor a block device")
 
 
 def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:

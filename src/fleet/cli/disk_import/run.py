@@ -12,10 +12,10 @@ from typing import Final
 from fleet.cli.disk_import import conversion, formats, guest_folder, work_folders
 from fleet.cli.outcome import Misused
 from fleet.cli.output import console
-from fleet.cli.steps import steps
+from fleet.cli.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.records import Snapshot
-from fleet.client.snapshots import ImportOptions, Snapshots
+from fleet.client.snapshots import ImportOptions, OnImportProgress, Snapshots
 from fleet.model.data_disks import DATA_DISKS_MAX, parse_disk_name
 from fleet.model.disks import ROOT
 from fleet.model.image import Firmware
@@ -62,36 +62,40 @@ def import_files(
             warn(f"{source.path}: {' and '.join(signs)}, {_MAY_RUN}")
     conversion.require_qemu_img()
     snapshots.check_import(name, **options)
-    with _work_folder(work_dir) as folder, steps(console(error=True)) as bars:
+    with work_folder(work_dir) as folder, steps(console(error=True)) as bars:
         converted = {disk: folder / f"{disk}.qcow2" for disk in sources}
         facts = {}
         for disk, source in sources.items():
-            modified_ns = _modified_ns(source)
+            modified_ns = modified_at_ns(source)
             facts[disk] = conversion.convert(source, converted[disk], bars.reach(f"{disk}: % converted", 100))
-            if _modified_ns(source) != modified_ns:
+            if modified_at_ns(source) != modified_ns:
                 warn(f"{source.path}: it changed while it was read, {_MAY_RUN}")
             if disk == ROOT:
                 for warning in boot_warnings(facts[disk], str(source.path)):
                     warn(warning)
         if facts[ROOT].uefi_only and not options.get("firmware"):
             options = {**options, "firmware": Firmware.UEFI.value}
-        bar_of = cache(bars.reach)  # each appears when its step begins
-
-        def show(step: str, done_bytes: int, total_bytes: int) -> None:
-            update = bar_of(f"MiB {step}", math.ceil(total_bytes / MIB))
-            update(math.ceil(done_bytes / MIB))
-
         root = converted.pop(ROOT)
-        return snapshots.import_qcow2(name, root, converted, on_progress=show, **options)
+        return snapshots.import_qcow2(name, root, converted, on_progress=upload_progress(bars), **options)
 
 
-def _modified_ns(source: formats.SourceDisk) -> list[int]:
+def upload_progress(bars: Steps) -> OnImportProgress:
+    bar_of = cache(bars.reach)  # each appears when its step begins
+
+    def show(step: str, done_bytes: int, total_bytes: int) -> None:
+        update = bar_of(f"MiB {step}", math.ceil(total_bytes / MIB))
+        update(math.ceil(done_bytes / MIB))
+
+    return show
+
+
+def modified_at_ns(source: formats.SourceDisk) -> list[int]:
     paths = [source.path, *(extent.path for extent in source.extents)]
     return [path.stat().st_mtime_ns for path in paths if path.exists()]
 
 
 @contextmanager
-def _work_folder(work_dir: Path | None) -> Iterator[Path]:
+def work_folder(work_dir: Path | None) -> Iterator[Path]:
     """It may hold terabytes, so a kill or a lost terminal cleans up as Ctrl-C does."""
     parent = work_dir or os.environ.get("TMPDIR") or WORK_DIR
     with ExitStack() as stack:

@@ -30,25 +30,30 @@ class Header(NamedTuple):
 
 
 def checked_header(path: Path) -> Header:
-    """Raise BadImage unless the file holds its directory, its tables and all their grains."""
     with path.open("rb") as file:
-        head = file.read(SECTOR)
-        if not head.startswith(MAGIC) or len(head) < SECTOR:
-            raise BadImage(f"{path} lacks the header of a sparse VMDK; copy it again")
-        header = Header(*_HEADER.unpack_from(head))
-        if not header.sectors:  # qemu-img would then open the extents of its embedded descriptor
-            raise BadImage(f"{path} has no data of its own, and refers to other files; clone the disk")
-        size_bytes = file.seek(0, os.SEEK_END)
-        if header.directory_sector == _DIRECTORY_IN_FOOTER:
-            file.seek(max(SECTOR, size_bytes - 2 * SECTOR))  # the end-of-stream marker follows it
-            footer = file.read(SECTOR)
-            if not footer.startswith(MAGIC) or len(footer) < SECTOR:
-                raise BadImage(f"{path} is truncated: it lacks the footer of a stream-optimized VMDK; copy it again")
-            header = Header(*_HEADER.unpack_from(footer))
-        if not header.grain_sectors or not 0 < header.table_entries <= _TABLE_ENTRIES_MAX:
-            raise BadImage(f"{path} has a damaged VMDK header; copy it again")
-        require_size(str(path), size_bytes, header.overhead_sectors * SECTOR)
-        _require_grains(file, str(path), size_bytes, header)
+        return checked_header_in(file, str(path))
+
+
+def checked_header_in(file: BinaryIO, name: str) -> Header:
+    """Raise BadImage unless the file holds its directory, its tables and all their grains."""
+    file.seek(0)
+    head = file.read(SECTOR)
+    if not head.startswith(MAGIC) or len(head) < SECTOR:
+        raise BadImage(f"{name} lacks the header of a sparse VMDK; copy it again")
+    header = Header(*_HEADER.unpack_from(head))
+    if not header.sectors:  # qemu-img would then open the extents of its embedded descriptor
+        raise BadImage(f"{name} has no data of its own, and refers to other files; clone the disk")
+    size_bytes = file.seek(0, os.SEEK_END)
+    if header.directory_sector == _DIRECTORY_IN_FOOTER:
+        file.seek(max(SECTOR, size_bytes - 2 * SECTOR))  # the end-of-stream marker follows it
+        footer = file.read(SECTOR)
+        if not footer.startswith(MAGIC) or len(footer) < SECTOR:
+            raise BadImage(f"{name} is truncated: it lacks the footer of a stream-optimized VMDK; copy it again")
+        header = Header(*_HEADER.unpack_from(footer))
+    if not header.grain_sectors or not 0 < header.table_entries <= _TABLE_ENTRIES_MAX:
+        raise BadImage(f"{name} has a damaged VMDK header; copy it again")
+    require_size(name, size_bytes, header.overhead_sectors * SECTOR)
+    _require_grains(file, name, size_bytes, header)
     return header
 
 

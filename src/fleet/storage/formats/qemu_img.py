@@ -16,7 +16,7 @@ POLL_SECONDS: Final = 0.25
 Watch = Callable[[int], None]  # gets the percentage that is done; an error that it raises ends qemu-img
 
 
-def compress_file(source: Path, source_format: str, target: Path, watch: Watch) -> None:
+def compress_file(source: Path | str, source_format: str, target: Path, watch: Watch) -> None:
     """The caller must have checked which other files the source names."""
     _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
 
