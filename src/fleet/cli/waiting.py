@@ -47,10 +47,13 @@ def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOpt
         return for_address(cli.api, instance["uuid"], waiting.wait_seconds or WAIT_SECONDS, lambda _: status.show(text))
 
 
-def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: WaitOptions) -> Any:
+def wait_for(
+    cli: CliContext, name: str, accepted: dict[str, Any], waiting: WaitOptions, *, is_undone: bool = False
+) -> Any:
     """Return the instance once the accepted operation is done. Raise `WaitError` if it fails or times out.
 
     A power cut is printed as a warning, and added to `accepted`, which the command prints as its result.
+    `is_undone`: the caller ends the operation after Ctrl-C.
     """
     from fleet.client.waiting import for_operation
 
@@ -82,7 +85,8 @@ def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: Wait
                 seconds = waiting.wait_seconds or WAIT_SECONDS
                 done = for_operation(cli.api, uuid, seconds, show, name=name, allows_shutdown=not waiting.wait_seconds)
     except KeyboardInterrupt:
-        note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
+        if not is_undone:
+            note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
         raise
     if done is not None and done.power_cut:
         accepted["power_cut"] = True

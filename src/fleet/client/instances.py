@@ -73,6 +73,7 @@ class InstanceFields(TypedDict, total=False):
     wait_for_capacity_seconds: int
     make_room: bool
     unique_name: bool
+    stopped: bool
     external: bool
 
 

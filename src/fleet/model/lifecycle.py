@@ -72,7 +72,7 @@ LEGAL_INSTANCE = {
     InstanceState.PENDING: frozenset(
         {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.ERROR, InstanceState.DELETING}
     ),
-    InstanceState.CREATING: _FROM_ANY | {InstanceState.RUNNING},
+    InstanceState.CREATING: _FROM_ANY | {InstanceState.RUNNING, InstanceState.STOPPED},
     InstanceState.RUNNING: _FROM_ANY | {InstanceState.STOPPED},
     InstanceState.STOPPED: _FROM_ANY | {InstanceState.RUNNING},
     InstanceState.ERROR: _FROM_ANY | {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED},

@@ -298,6 +298,9 @@ class InstanceRequest(StrictModel):
     wait_for_capacity_seconds: Annotated[int, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = (
         Field(default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long")
     )
+    stopped: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = Field(
+        default=False, description="The create ends in state `stopped`, and the guest first boots at a start"
+    )
     make_room: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.OWN] = Field(
         default=False, exclude=True, description="Move other instances if needed; admin only"
     )
@@ -426,6 +429,8 @@ class InstanceRequest(StrictModel):
         of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds", "cdroms")
         of_its_host = ("dedicated", "huge_pages_mb", "data_disks", *LIMIT_FIELDS)
         given = [name for name in of_a_guest + of_its_host if info.data.get(name)]
+        if info.data.get("stopped"):
+            given.append("stopped")
         if info.data.get("pool", DEFAULT_POOL) != DEFAULT_POOL:
             given.append("pool")
         if external and info.data.get("virtual_hardware", DEFAULT_VIRTUAL_HARDWARE).stored():

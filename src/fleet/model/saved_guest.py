@@ -9,7 +9,7 @@ from typing import Final
 from fleet.model.request import InstanceRequest
 from fleet.model.stored_request import StoredRequest
 
-_OF_ONE_CALL: Final = {"wait_for_capacity_seconds", "make_room", "unique_name"}
+_OF_ONE_CALL: Final = {"wait_for_capacity_seconds", "stopped", "make_room", "unique_name"}
 _OF_THE_SNAPSHOT: Final = {"namespace", "snapshot", "image", "disk_gb", "pool", "data_disks"}
 _NOT_HELD: Final = {"cdroms"}  # a snapshot keeps no ISO from being removed
 SAVED_FIELDS: Final = frozenset(InstanceRequest.model_fields.keys() - _OF_ONE_CALL - _OF_THE_SNAPSHOT - _NOT_HELD)

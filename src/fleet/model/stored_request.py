@@ -52,6 +52,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     disk_rate_mb: int
     network_rate_mb: int
     wait_for_capacity_seconds: int
+    stopped: bool
     external: bool
 
     @staticmethod  # type: ignore[misc]  # a TypedDict has no methods, but pydantic looks for this hook

@@ -161,6 +161,7 @@ _LISTED: Final = (
     Argument("strategy", TEXT, Change.REFUSED, "Default: the cluster's", ""),
     Argument("sleep_after_idle_seconds", NUMBER, Change.REFUSED, "Sleep after being idle for this long", 0),
     Argument("wait_for_capacity_seconds", NUMBER, Change.IGNORED, "If no node has room, retry for this long", 0),
+    Argument("stopped", BOOLEAN, Change.IGNORED, "The create does not boot the guest", False),
     Argument("wait_for_address", BOOLEAN, Change.IGNORED, "The create ends when `addresses` has an entry", False),
 )
 

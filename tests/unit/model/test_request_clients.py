@@ -71,12 +71,12 @@ CLIENTS = {
         "terraform/instance_arguments.py", lambda: {argument.name for argument in ARGUMENTS}, [*OF_THE_CALL, "external"]
     ),
     "Ansible": Client(ANSIBLE_MODULE, ansible, OF_THE_CALL),
-    # User data can hold secrets.
+    # User data can hold secrets, and `stopped` would be taken for the present state.
     "the API's answer": Client(
-        "api/instance_schemas.py", InstanceAnswer.model_fields.keys, [*OF_THE_CALL, "user_data"]
+        "api/instance_schemas.py", InstanceAnswer.model_fields.keys, [*OF_THE_CALL, "user_data", "stopped"]
     ),
     "the Python client's record": Client(
-        "client/records.py", lambda: {field.name for field in fields(Instance)}, [*OF_THE_CALL, "user_data"]
+        "client/records.py", lambda: {field.name for field in fields(Instance)}, [*OF_THE_CALL, "user_data", "stopped"]
     ),
 }
 

@@ -119,6 +119,8 @@ def create(
     if waiting.wait_for_address:
         if body.get("external"):
             raise Misused("--wait-for-address cannot be combined with --external: fleet sees no guest")
+        if body.get("stopped"):
+            raise Misused("--wait-for-address cannot be combined with --stopped: the guest does not boot")
         waiting = replace(waiting, wait=True)
     if unique_name:
         body["unique_name"] = True

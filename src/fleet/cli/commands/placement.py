@@ -126,6 +126,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOpti
     restart: Annotated[RestartPolicy | None, Option(help="After a crash or a panic; default: DEFAULT_RESTART")] = None
     shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; default: 60s, at most 1h")] = None
     wait_for_capacity: Annotated[int | None, duration_option("If no node has room, stay pending for this long")] = None
+    stopped: Annotated[bool | None, Option("--stopped", help="Do not boot the guest before a start")] = None
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
 
     def sized_body(self, cli: CliContext) -> dict[str, Any]:

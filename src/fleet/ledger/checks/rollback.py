@@ -96,6 +96,16 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0035",
+        name="a create that ends stopped",  # an earlier release cannot read its request
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.stopped') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="take a snapshot and delete the instance; create it from the snapshot after the rollback",
+    ),
+    _Feature(
+        since="r0035",
         name="stored changes of discs",  # an earlier release cannot list the operations of such an instance
         users=Sql("""
             SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid

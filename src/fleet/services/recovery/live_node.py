@@ -26,7 +26,7 @@ from fleet.model.task import Task
 from fleet.model.task_params import EvacuationTaskParams
 from fleet.services.base.calls import Id, Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations.moves.evacuate import STARTED_AGAIN
+from fleet.services.operations.moves.evacuate import is_started_again
 from fleet.services.operations.node.node_queries import ask_node
 from fleet.services.recovery import ceph_level, loss
 from fleet.telemetry import get_logger
@@ -46,7 +46,7 @@ def should_run(instance: InstanceView, queue: Sequence[OperationView]) -> bool:
     if instance.external or instance.state is InstanceState.DELETING:
         return False
     wanted = instance.lost_from if instance.state is InstanceState.LOST else loss.wanted_state(instance, queue)
-    return wanted in STARTED_AGAIN
+    return is_started_again(instance, wanted)
 
 
 def may_give_up(instance: InstanceView, node: NodeView, queue: Sequence[OperationView]) -> bool:

@@ -109,7 +109,8 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
     instance = boot_settings.renew(operation, instance)
     # A definition with a problem makes the worker check for a domain, and then give up.
-    definition = definition_from(operation, instance, instance.request.get("snapshot"))
+    starts = not instance.request.get("stopped")
+    definition = definition_from(operation, instance, instance.request.get("snapshot"), starts=starts)
     closed = joining.why_closed(operation.ctx, instance)
     if closed is not None:
         definition = Definition(None, closed)
@@ -173,10 +174,12 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, after_error: bool
     operation.require_charge()
     uuid = operation.instance_uuid
     before = {InstanceState.CREATING, InstanceState.ERROR}
-    running = InstanceChange(uuid=uuid, states=before, to_state=InstanceState.RUNNING, guest=facts_of(guest))
+    instance = operation.instance()
+    state = InstanceState.STOPPED if instance and instance.request.get("stopped") else InstanceState.RUNNING
+    created = InstanceChange(uuid=uuid, states=before, to_state=state, guest=facts_of(guest))
     event = operation.event("instance created", attempts=operation.leased.attempts)
     try:
-        operation.settle(Plan(charge=SettleCharge(uuid), changes=(running,), events=(event,)))
+        operation.settle(Plan(charge=SettleCharge(uuid), changes=(created,), events=(event,)))
     except OperationLeaseLost:  # if the instance is being deleted, the operation can still end
         operation.settle(Plan(charge=SettleCharge(uuid)))
     if not after_error:

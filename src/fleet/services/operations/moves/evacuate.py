@@ -52,7 +52,6 @@ from fleet.services.operations.moves.move_job import MoveJob
 from fleet.services.operations.power import end_rescue
 
 CLEAN_UP_SECONDS: Final = 2.0
-STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
 _ROOT_ACTIONS: Final[dict[str, DiskAction]] = {
     EvacuationMethod.RESTART: DiskAction.KEPT,
     EvacuationMethod.RESTORE: DiskAction.RESTORED,
@@ -138,11 +137,17 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     )
 
 
+def is_started_again(instance: InstanceView, lost_from: str | None) -> bool:
+    if lost_from == InstanceState.CREATING:
+        return not instance.request.get("stopped")
+    return lost_from in {InstanceState.RUNNING, STALE_MEMORY}
+
+
 def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> Definition:
     size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
     overrides = {
         **size._asdict(),
-        "starts": instance.lost_from in STARTED_AGAIN,
+        "starts": is_started_again(instance, instance.lost_from),
         "data_disks": disk_actions.data_disks_of(actions) or instance.data_disks,
         "unconfirmed_disks": (*instance.unconfirmed_disks, *disk_actions.names(actions, DiskAction.ADDED)),
         # A failed create leaves their folders, which the source needs if it returns.
@@ -187,7 +192,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     arrived = InstanceChange(
         uuid=instance.uuid,
         states={InstanceState.LOST},
-        to_state=InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED,
+        to_state=InstanceState.RUNNING if is_started_again(instance, instance.lost_from) else InstanceState.STOPPED,
         node_id=reservation.destination,
         keeps_pin=params.keeps_pin,
         guest=facts,

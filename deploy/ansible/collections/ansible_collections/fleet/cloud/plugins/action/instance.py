@@ -101,9 +101,8 @@ def _create(run: ModuleRun) -> Instance | None:
         raise CannotApply(f"no instance has the uuid {run.options['uuid']}", "leave out uuid to create one")
     run.require("cpus", "memory_mb", purpose=f"instance {run.options['name']} does not exist, and a create")
     request = instance_options.new_request(run)
-    described = instance_options.shown(request) | {
-        "state": "stopped" if run.options["state"] == "stopped" else "running"
-    }
+    stays_off = run.options["state"] == "stopped" or (run.options["state"] == "present" and run.options["stopped"])
+    described = instance_options.shown(request) | {"state": "stopped" if stays_off else "running"}
     if run.is_check:
         try_create(run, request)
         run.record({"state": "absent"}, described | run.given("protected"))
@@ -384,9 +383,11 @@ class _Steps:
         self._run.record({"protected": False}, {"protected": True})
 
     def _power(self) -> None:
-        state = "running" if self._instance.state in BEING_CREATED else self._instance.state
+        state = self._instance.state
+        if state in BEING_CREATED:
+            state = "stopped" if self._options["stopped"] else "running"
         wanted = self._options["state"]
-        if wanted in {"present", state} or (wanted == "rebooted" and self._is_new):
+        if wanted in {"present", state} or (wanted == "rebooted" and self._is_new and state == "running"):
             return
         act: Callable[[Instance], Accepted]
         if wanted == "stopped":

@@ -246,6 +246,9 @@ options:
   wait_for_capacity_seconds:
     description: How long the instance waits if no node has room. Only a create reads it.
     type: int
+  stopped:
+    description: Whether the create leaves the guest off, without a first boot. Only a create reads it.
+    type: bool
   replace:
     description:
       - Whether to replace the instance if an option that is fixed at creation differs. B(This deletes its disks.)

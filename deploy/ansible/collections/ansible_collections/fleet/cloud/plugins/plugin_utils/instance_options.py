@@ -35,7 +35,7 @@ SETTINGS: Final = (
     *LIMIT_FIELDS,
 )
 """These change in place, and an update takes their whole value."""
-ONLY_AT_CREATION: Final = ("snapshot", "strategy", "wait_for_capacity_seconds")
+ONLY_AT_CREATION: Final = ("snapshot", "strategy", "wait_for_capacity_seconds", "stopped")
 WITH_OWN_RULE: Final = (
     *("name", "namespace", "tags", "metadata", "user_data"),
     *("custom_resources", "pool", "data_disks", "cdroms"),
