@@ -255,6 +255,32 @@ MEMTEST_DISC = Need(
     file="usr/lib/memtest86+/memtest86+x64.iso",
     installs=False,  # it would add itself to this machine's boot menu
 )
+MTOOLS = Need(
+    name="mtools",
+    commands=("mtools",),
+    packages=("mtools",),
+    override="FLEET_TEST_MTOOLS",
+    serves="tests of disks with an EFI partition",
+    installs=False,
+)
+SHIM = Need(
+    name="signed shim",
+    commands=(),
+    packages=("shim-signed",),
+    override="FLEET_TEST_SHIM",
+    serves="tests of Secure Boot",
+    file="usr/lib/shim/shimx64.efi.signed",
+    installs=False,  # it would change this machine's boot loader
+)
+SIGNED_GRUB = Need(
+    name="signed GRUB",
+    commands=(),
+    packages=("grub-efi-amd64-signed",),
+    override="FLEET_TEST_SIGNED_GRUB",
+    serves="tests of Secure Boot",
+    file="usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed",
+    installs=False,
+)
 OPENTOFU = Need(
     name="OpenTofu",
     commands=("tofu",),
@@ -314,6 +340,9 @@ SYSTEM_NEEDS = (
     NOVNC,
     GRUB_DISC,
     MEMTEST_DISC,
+    MTOOLS,
+    SHIM,
+    SIGNED_GRUB,
     OPENTOFU,
     RESTIC,
     GARAGE,

@@ -116,11 +116,17 @@ def put_firmware(packages: Path, folder: Path, descriptor: str = "60-edk2-x86_64
     if not (root / "usr/share/qemu/firmware" / descriptor).exists():  # it is installed, so it was not unpacked
         root = Path("/")
     described = json.loads((root / "usr/share/qemu/firmware" / descriptor).read_text())
-    (folder / "firmware").mkdir(parents=True)
+    (folder / "firmware").mkdir(parents=True, exist_ok=True)
     for part in ("executable", "nvram-template"):
         file = described["mapping"][part]
         file["filename"] = shutil.copy(root / file["filename"].lstrip("/"), folder / "firmware")
     (folder / "firmware" / descriptor).write_text(json.dumps(described))
+
+
+def put_both_firmwares(packages: Path, folder: Path) -> None:
+    """`put_firmware`, with and without Secure Boot."""
+    put_firmware(packages, folder)
+    put_firmware(packages, folder, "40-edk2-x86_64-secure-enrolled.json")
 
 
 def remove_domains(connection: Any) -> None:

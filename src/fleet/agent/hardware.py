@@ -43,6 +43,8 @@ def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Calla
             raise
         _equip(attempt, replacement)
         power_on()
+    if equipment is not None and equipment.spec.variables_reset:  # this ends the request for that reset
+        update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
 
 
 def renew_networks(attempt: OperationAttempt) -> None:

@@ -41,13 +41,15 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     except HypervisorError as error:
         remedy = "install libvirt and QEMU, start libvirtd, and run this as root"
         yield Finding("libvirt", Verdict.FAILED, error.detail, remedy)
-        for name in ("kvm", "firmware"):
+        for name in ("kvm", "firmware", "secure boot"):
             yield Finding(name, Verdict.SKIPPED, "it needs libvirt")
     else:
         open_in_qemu = partial(failure_to_open, link)
         yield Finding("libvirt", Verdict.OK, host.version)
         yield check_kvm(host)
         yield check_firmware(host)
+        if host.arch != AARCH64:
+            yield check_secure_boot(host)
         for group in groups:
             yield check_second_name(group.split(","), settings.node_closed_networks)
     yield check_ksm(is_unit_active)
@@ -106,6 +108,14 @@ def check_firmware(host: Host) -> Finding:
     if host.arch == AARCH64:
         return Finding("firmware", Verdict.FAILED, "there is no UEFI firmware, and no arm64 guest starts", remedy)
     return Finding("firmware", Verdict.WARNING, "there is no UEFI firmware, so the node gets no UEFI guests", remedy)
+
+
+def check_secure_boot(host: Host) -> Finding:
+    found = firmware.find_firmware(host, firmware.DESCRIPTOR_FOLDERS, secure=True)
+    if found is not None:
+        return Finding("secure boot", Verdict.OK, f"{found.code}, with the keys in {found.template}")
+    problem = "there is no UEFI firmware with enrolled keys, so the node gets no guests with Secure Boot"
+    return Finding("secure boot", Verdict.WARNING, problem, "install the package ovmf")
 
 
 def check_second_name(names: Sequence[str], closed: Collection[str]) -> Finding:

@@ -119,6 +119,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         progress=attempt.progress,
         cancelled=lambda: is_offline or job.landing is None or attempt.cancelled(),
         uefi_code=job.uefi_code,
+        secure_code=job.secure_code,
         hardware=job.hardware,
         is_offline=is_offline,
         machine=job.machine,

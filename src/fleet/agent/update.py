@@ -49,6 +49,9 @@ def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uu
                     continue
                 apply_networks(control, driver, uuid, wanted.record)  # first: the old revision causes a repeat
                 driver.write_record(uuid, wanted.record)
+                reset_id = wanted.record.request.get("variables_reset")
+                if reset_id and driver.has_reset_variables(uuid, reset_id):
+                    control.call(guests.confirm_reset, uuid, reset_id)
             except HypervisorError as error:
                 if error.fault is Fault.TIMED_OUT:
                     return False

@@ -39,6 +39,10 @@ class UpdateOptions(HardwareOptions, RateOptions):
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
     snapshot_policy: Annotated[PolicyUse | None, Option(help="Whether a snapshot policy may cover it")] = None
     drives: Annotated[bool | None, Option("--drives/--no-drives", help="Two CD-ROM drives, from its next start")] = None
+    reset_variables: Annotated[
+        bool | None,
+        Option("--reset-variables/--no-reset-variables", help="New UEFI variables at its next start, as secure needs"),
+    ] = None
     network: Annotated[Texts, Option(help="All networks of a stopped guest, as in a create; it leaves others")] = None
     floating: Annotated[
         Texts, Option(metavar="NET=IP,...", help="Let these pass the filter too; NET= for none (admin)")
@@ -76,6 +80,7 @@ class UpdateOptions(HardwareOptions, RateOptions):
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(snapshot_policy=self.snapshot_policy, shutdown_seconds=self.shutdown_timeout)
         merge_options(body, self.hardware_fields() | without_none(drives=self.drives))
+        body |= without_none(reset_variables=self.reset_variables)
         body |= self.rate_fields()
         body |= self._interface_fields()
         if not body:

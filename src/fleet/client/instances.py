@@ -100,6 +100,7 @@ class InstanceChanges(TypedDict, total=False):
     floating_addresses: dict[str, list[str]]
     filters: dict[str, bool]
     virtual_hardware: dict[str, Any]
+    reset_variables: bool
     force: bool
     dry_run: bool
 

@@ -122,6 +122,11 @@ class DomainSpec(HasRecord):
     def virtual_hardware(self) -> VirtualHardware:
         return VirtualHardware.of(self.request)
 
+    @property
+    def variables_reset(self) -> str:
+        """The id of a pending reset of its UEFI variables, if any."""
+        return self.request.get("variables_reset", "")
+
     def disc_in(self, drive: int) -> Image | None:
         """Drives count from 1."""
         return dict(enumerate(self.discs, start=1)).get(drive)
@@ -156,6 +161,7 @@ class MigrationSpec:
     progress: Progress = no_progress
     cancelled: Cancelled = never
     uefi_code: str = ""  # of the destination; see `Abilities`
+    secure_code: str = ""  # likewise
     hardware: Assignment = NO_HARDWARE  # on the destination
     is_offline: bool = False  # a pool is offline and `cancelled` is true, so the driver aborts without using a file
     machine: str = ""  # the new machine type of a guest that is off; empty: it stays
@@ -220,6 +226,7 @@ class Abilities:
     cpu_features: tuple[str, ...] = ()  # empty: unknown
     emulated: bool = False  # it has no KVM
     uefi_code: str = ""  # the path of its UEFI firmware, if it has one
+    secure_code: str = ""  # likewise, with Secure Boot
     forks: bool = True  # compat(0.1.0): the reports of builds before it lack this
     evacuates: bool = True  # likewise
     updates: bool = False  # it writes updates to its domains; compat(0.1.0): its workers do not
@@ -346,6 +353,10 @@ class Hypervisor(Protocol):
         Return whether it has that tablet and those drives. A disc that is missing at a start leaves its drive empty.
         """
         return True
+
+    def has_reset_variables(self, uuid: str, reset_id: str) -> bool:
+        """Whether the guest has got new UEFI variables for this `DomainSpec.variables_reset`."""
+        return False
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         """Give the drive what `spec` has in it, even if the guest has locked the tray. REFUSED if the guest is saved.

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from fleet.ledger import variable_resets
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
@@ -32,6 +33,7 @@ def require_changeable(
     after.virtual_hardware.require_possible(
         arch=image.arch if image else before.request.get("arch", ""), implied=implied
     )
+    variable_resets.require_consistent(conn, before, after)
     if not _ALSO_ASLEEP.issuperset(changed):
         if is_moving:
             problem = "the instance is being moved; change its virtual hardware when that has ended"
@@ -42,6 +44,8 @@ def require_changeable(
     if before.state is InstanceState.LOST:  # its next node is chosen for the new hardware
         return
     added = after.virtual_hardware.features - before.virtual_hardware.features
+    if "variables_reset" in changed and "variables_reset" in after.request:
+        added.add(Feature.DRIVES)  # compat(0.4.0): its workers reset nothing
     for worker in workers:
         lacking = sorted(added.difference(worker.get("features", ())))
         if lacking:

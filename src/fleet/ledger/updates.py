@@ -12,6 +12,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -54,6 +55,7 @@ from fleet.placement.rules import Constraints, pin_constraint
 UPDATED = "instance updated"
 FORCED = "instance updated against its own constraints"
 SETTINGS_RENEWED = "instance got the present settings of its networks"
+VARIABLES_RESET = "instance got new UEFI variables"
 RECORD_TAKEN = "record taken from the domain"
 
 LOCK = Sql("SELECT revision FROM instances WHERE uuid = :uuid {for_update}")
@@ -111,7 +113,7 @@ class _NotWritten(Exception):
 
 
 def update(
-    db: Database, uuid: str, namespace: str, wanted: InstanceUpdate, *, with_rules: bool, by: str
+    db: Database, uuid: str, namespace: str, wanted: InstanceUpdate, *, with_rules: bool, by: str, reset_id: str = ""
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
 
@@ -127,7 +129,7 @@ def update(
         before, held = _lock_instance(conn, uuid, node_ids)
         if seen is not None and seen.request != before.request:
             raise Rollback(Outdated("instance"))
-        result = _changed(before, wanted, interfaces)
+        result = _changed(before, wanted, interfaces, reset_id)
         if any(name in InterfaceUpdate.model_fields for name in result.changed):
             interface_changes.require_changeable(conn, before, result.after.request, charges=len(held))
         if "protected" in result.changed and result.after.protected:
@@ -195,6 +197,21 @@ def follow_networks(db: Database, instance: InstanceView) -> InstanceView | None
         return db.unit(work)
     except (Rollback, Conflict, NoSuch):  # it is being moved or deleted
         return None
+
+
+def end_reset(db: Database, uuid: str, reset_id: str) -> None:
+    """The guest has got new UEFI variables. A later request for that has another id, and stays."""
+
+    def work(conn: Connection) -> None:
+        node_ids = _lock_nodes(conn, uuid)
+        before, _ = _lock_instance(conn, uuid, node_ids)
+        if before.request.get("variables_reset") == reset_id:
+            SET_REQUEST.run(conn, uuid=uuid, request=to_json(without_fields(before.request, {"variables_reset"})))
+            RAISE_GENERATION.run(conn, nodes=node_ids)
+            events.record(conn, "instance", uuid, VARIABLES_RESET, {})
+
+    with suppress(Rollback, Conflict, NoSuch):  # it is being moved or deleted; its next record repeats the call
+        db.unit(work)
 
 
 def _with_present_settings(source: Source, stored: StoredRequest) -> StoredRequest:
@@ -305,8 +322,10 @@ def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
         raise Conflict(f"{problem}; {remedy}", state=str(instance.state), operation=operation.uuid)
 
 
-def _changed(before: InstanceView, wanted: InstanceUpdate, interfaces: StoredRequest | None) -> UpdateResult:
-    request = wanted.applied_to(before.request)
+def _changed(
+    before: InstanceView, wanted: InstanceUpdate, interfaces: StoredRequest | None, reset_id: str
+) -> UpdateResult:
+    request = wanted.applied_to(before.request, reset_id)
     if interfaces is not None:
         request = without_fields(request, STORED_FIELDS)
         request |= interfaces

@@ -24,6 +24,7 @@ from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.request import InstanceRequest
+from fleet.model.secure_boot import require_checkable
 from fleet.model.stored_request import StoredRequest
 from fleet.model.virtual_hardware import VirtualHardware, without_empty_end
 
@@ -53,6 +54,7 @@ def with_virtual_hardware(
     if image is not None and not request.snapshot and values.get("firmware") == image.firmware:
         del values["firmware"]  # then any worker can run it
     hardware = VirtualHardware(**values)
+    require_checkable(hardware.firmware, image)
     hardware.require_possible(arch=guest_arch, implied=image.firmware if image else Firmware.BIOS)
     for name in ("ssh_keys", "user_data"):
         if getattr(request, name) and not hardware.seed:

@@ -256,6 +256,9 @@ class InstanceRequest(StrictModel):
     identity: Annotated[Identity | None, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
         default=None, description="Of a recreated instance; only fleet sets this"
     )
+    variables_reset: Annotated[str, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default="", description="The id of a pending reset of its UEFI variables; only fleet sets this"
+    )
     tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default_factory=dict
     )
@@ -358,12 +361,12 @@ class InstanceRequest(StrictModel):
             raise ValueError("has a name that is not in networks")
         return settings
 
-    @pydantic.field_validator("identity")
+    @pydantic.field_validator("identity", "variables_reset")
     @classmethod
-    def _check_identity(cls, identity: Identity | None) -> Identity | None:
-        if identity is not None and not issubclass(cls, PlacementRequest):
+    def _check_set_by_fleet(cls, value: Identity | str | None) -> Identity | str | None:
+        if value and not issubclass(cls, PlacementRequest):
             raise ValueError("only fleet sets this field")
-        return identity
+        return value
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
@@ -627,7 +630,7 @@ class PlacementRequest(InstanceRequest):
         firmware = self.virtual_hardware.disk_firmware or (self.image_needs and self.image_needs.firmware)
         if firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
-        if self.cdroms or self.has_chosen_hardware:
+        if self.cdroms or self.has_chosen_hardware or self.variables_reset:
             needed.add(Feature.DRIVES.value)
             needed.update(feature.value for feature in self.virtual_hardware.features)
         if self.restart is RestartPolicy.ON_FAILURE:

@@ -22,6 +22,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     image: str
     cdroms: Sequence[str]
     virtual_hardware: Mapping[str, Any]
+    variables_reset: str
     snapshot: str
     snapshot_every_seconds: int
     snapshot_keep: int

@@ -68,7 +68,9 @@ class VirtualHardwareUpdate(StrictModel, json_schema_extra=without_defaults):
         return {**stored.get("virtual_hardware", {}), **changes}
 
 
-HARDWARE_FIELDS: Final = frozenset(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)
+HARDWARE_FIELDS: Final = frozenset(
+    {"variables_reset", *(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)}
+)
 
 
 class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
@@ -92,6 +94,10 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     disk_rate_mb: DiskRate = 0
     network_rate_mb: NetworkRate = 0
     virtual_hardware: VirtualHardwareUpdate = VirtualHardwareUpdate()
+    reset_variables: bool = Field(
+        default=False,
+        description="Give it new UEFI variables at its next start, as a change to `secure` needs; false withdraws that",
+    )
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
 
@@ -101,8 +107,11 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
             raise ValueError("affinity and metadata.affinity mean the same; keep one of them")
         return self
 
-    def applied_to(self, stored: StoredRequest) -> StoredRequest:
-        """Return the stored request with all changes but those of its interfaces. Raises InvalidRequest."""
+    def applied_to(self, stored: StoredRequest, reset_id: str = "") -> StoredRequest:
+        """Return the stored request with all changes but those of its interfaces. Raises InvalidRequest.
+
+        `reset_id` is a new id, if the update has `reset_variables`.
+        """
         given = self.model_fields_set
         replaced = {"restart", "shutdown_seconds", "snapshot_policy", "placement_rules", "affinity", *LIMIT_FIELDS}
         body = self.model_dump(mode="json", include=given & replaced)
@@ -141,6 +150,10 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
             request["metadata"] = _merged(request["metadata"], {"affinity": None})
         if "name" in given:
             request["name"] = self.name
+        if self.reset_variables:
+            request["variables_reset"] = reset_id
+        elif "reset_variables" in given or VirtualHardware.of(request).firmware != VirtualHardware.of(stored).firmware:
+            request.pop("variables_reset", None)
         return request
 
     def _schedule(self, stored: StoredRequest) -> dict[str, object]:
@@ -173,6 +186,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
         **RateLimits.of(stored)._asdict(),
         **{f"virtual_hardware.{name}": getattr(hardware, name) for name in VirtualHardwareUpdate.model_fields},
+        "variables_reset": stored.get("variables_reset", ""),
         **interface_values(stored),
     }
 

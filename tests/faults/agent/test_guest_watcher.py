@@ -240,6 +240,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "cpu_features": [],
         "emulated": False,
         "uefi_code": "",
+        "secure_code": "",
         "landing": None,
         "no_migration": "",
     }

@@ -92,7 +92,8 @@ def gaps(wanted: Collection[str]) -> list[str]:
 
 
 def test_every_client_has_every_field():
-    found = gaps(InstanceRequest.model_fields.keys() - {"interfaces", "identity"})  # only fleet sets them
+    set_by_fleet = {"interfaces", "identity", "variables_reset"}
+    found = gaps(InstanceRequest.model_fields.keys() - set_by_fleet)
 
     assert not found, "\n".join(found)
 

@@ -24,12 +24,14 @@ from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
 from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
+from fleet.model.secure_boot import UNCHECKED_KERNEL
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
@@ -106,7 +108,9 @@ class GuestCreation:
                 disks = write_disks(unshared, spec, image, progress)
             host = self.link.call(self.link.host, START_SECONDS)
             folder = self.storage.variables_folder(spec.uuid, spec.disks)
-            firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors)
+            uefi = firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors)
+            if uefi is None and spec.virtual_hardware.firmware is not None:  # it may have kept some from a UEFI boot
+                saved_variables.load(self.storage.volumes(spec.uuid, spec.pool))
         return [disk.name for disk in disks if not disk.volume.direct_io]
 
     def needs_image(self, spec: DomainSpec) -> bool:
@@ -140,7 +144,7 @@ class GuestCreation:
                     files = write_guest_files(home, volumes, spec, image, progress)
                 if spec.starts:
                     require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])
-                uefi = firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors)
+                uefi = self._prepare_firmware(root, spec, host, image)
                 files = replace(files, uefi=uefi, discs=self.images.disc_paths(spec.discs))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
@@ -158,6 +162,19 @@ class GuestCreation:
                         self.storage.undo_create(spec.uuid, set(spec.pools) - with_data)
                 raise
         self.confinement.follow(spec.hardware)
+
+    def _prepare_firmware(
+        self, root: GuestVolumes, spec: DomainSpec, host: Host, image: CachedFiles
+    ) -> UefiFiles | None:
+        uefi = firmware.prepare_boot(root.folder, spec, host, self.firmware_descriptors)
+        if spec.variables_reset:
+            saved_variables.save(root)
+        if uefi is not None and uefi.is_secure:
+            if image.kernel is not None:
+                raise unfit_request(UNCHECKED_KERNEL)
+            if spec.starts:
+                firmware.require_keys(root.folder, spec.uuid)
+        return uefi
 
     def _already_created(self, connection: Any, spec: DomainSpec) -> bool:
         domain = self.link.find(connection, spec.uuid)

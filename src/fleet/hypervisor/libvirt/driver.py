@@ -31,6 +31,7 @@ from fleet.hypervisor.contract import (
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables, travelling_variables
+from fleet.hypervisor.libvirt.boot.firmware_change import FirmwareChange
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.libvirt.boot.variable_copies import VariableCopies
 from fleet.hypervisor.libvirt.boot.variable_watch import VariableWatch
@@ -69,6 +70,7 @@ from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START
 from fleet.hypervisor.libvirt.rescue import GuestRescue
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
+from fleet.hypervisor.libvirt.xml.firmware import with_code
 from fleet.model import power_limits
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
@@ -122,6 +124,9 @@ class LibvirtHypervisor(Hypervisor):
         self._variables = VariableCopies(self._link, self._storage)
         self._measuring_room = TimeLimit(GUEST_SECONDS)
         self._access = DiskAccess(self._link, self._storage)
+        self._firmware = FirmwareChange(
+            link=self._link, storage=self._storage, access=self._access, descriptors=self.firmware_descriptors
+        )
         self._data_disks = DataDisks(
             link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
         )
@@ -207,6 +212,7 @@ class LibvirtHypervisor(Hypervisor):
             )
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
+            secure = firmware.find_firmware(host, self.firmware_descriptors, secure=True)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
@@ -220,6 +226,8 @@ class LibvirtHypervisor(Hypervisor):
                 features.append(Feature.NETWORK_LIMITS)
             if uefi is not None:
                 features.append(Feature.UEFI)
+            if secure is not None:
+                features.append(Feature.SECURE_BOOT)
             if filters.can_filter(self._libvirt, connection, host):
                 features.append(Feature.FILTER)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -237,6 +245,7 @@ class LibvirtHypervisor(Hypervisor):
                 cpu_features=self._cpu_features.of_node(connection),
                 emulated=host.domain_type == "qemu",
                 uefi_code="" if uefi is None else str(uefi.code),
+                secure_code="" if secure is None else str(secure.code),
                 updates=True,
                 announces_stop=True,
                 landing=endpoint if self.migration_uri and not missing else None,
@@ -279,15 +288,19 @@ class LibvirtHypervisor(Hypervisor):
     def start(self, uuid: str, progress: Progress = no_progress) -> None:
         self._access.catch_up(uuid)
         self._rescue.remove_forgotten(uuid)
-        power.start(self._link, uuid, self._prepare_start, progress)
+        power.start(self._link, uuid, self._prepare_own_system, progress)
 
     def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
         self._access.catch_up(uuid)
         self._rescue.remove_forgotten(uuid)
-        power.start_from_disc(self._link, uuid, self._prepare_start, progress)
+        power.start_from_disc(self._link, uuid, self._prepare_own_system, progress)
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
-        return self._drives.put_virtual_hardware(spec)
+        has_firmware = self._firmware.put(spec)
+        return self._drives.put_virtual_hardware(spec) and has_firmware
+
+    def has_reset_variables(self, uuid: str, reset_id: str) -> bool:
+        return self._firmware.has_had_reset(uuid, reset_id)
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         self._access.catch_up(spec.uuid)
@@ -492,7 +505,7 @@ class LibvirtHypervisor(Hypervisor):
                     xml = owners.without_labels(xml, volumes.folder)
             folders[self.images.folder] = spec.endpoint.images
             moved = moved_definition(xml, folders, self.networks, spec.endpoint.networks)
-            return firmware.with_code(moved, spec.uefi_code)
+            return with_code(moved, spec.uefi_code, spec.secure_code)
 
         if not spec.is_offline:
             self._access.catch_up(spec.uuid)
@@ -672,6 +685,10 @@ class LibvirtHypervisor(Hypervisor):
         filters.define_for(domain.connect(), self._link.definition(domain).domain.request)
         self._hardware.prepare_start(domain)
         self._access.prepare_all(domain)
+
+    def _prepare_own_system(self, domain: Any) -> None:
+        self._firmware.require_keys(domain)
+        self._prepare_start(domain)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)

@@ -28,14 +28,17 @@ from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.guest.console_log import read_log
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.power import START_SECONDS
-from fleet.hypervisor.libvirt.xml.domain import RESCUE_MARK, GuestFiles, UefiFiles, metadata_in
+from fleet.hypervisor.libvirt.xml.domain import RESCUE_MARK, GuestFiles, metadata_in
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.rescue import rescue_xml
 from fleet.model import power_limits
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.model.rescue import Rescue
+from fleet.model.secure_boot import UNCHECKED_KERNEL
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import RESCUE_SEED
@@ -126,14 +129,17 @@ class GuestRescue:
             self.link.changed(uuid)
 
     def _write_files(self, spec: DomainSpec, host: Host, image: CachedFiles) -> GuestFiles:
-        """The guest's own seed and UEFI variables stay untouched."""
+        """The guest's own seed and UEFI variables stay untouched. With Secure Boot, its rescue has that too."""
         home = replace(self.storage.home(spec.uuid), seed_name=RESCUE_SEED)
         files = write_guest_files(home, {}, replace(spec, user_data=_USER_DATA, new_machine_id=False), image)
-        if spec.firmware is not Firmware.UEFI and host.arch != AARCH64:
+        secure = spec.virtual_hardware.firmware is GuestFirmware.SECURE
+        if secure and image.kernel is not None:
+            raise unfit_request(UNCHECKED_KERNEL)
+        if not secure and spec.firmware is not Firmware.UEFI and host.arch != AARCH64:
             return files
-        uefi = firmware.require_firmware(host, self.firmware_descriptors)
+        uefi = firmware.require_firmware(host, self.firmware_descriptors, secure=secure)
         home.rescue_variables.write_bytes(uefi.template.read_bytes())
-        return replace(files, uefi=UefiFiles(uefi.code, home.rescue_variables))
+        return replace(files, uefi=UefiFiles(uefi.code, home.rescue_variables, is_secure=secure))
 
     def _await_system(self, uuid: str, offset: int, seconds: float, progress: Progress, cancelled: Cancelled) -> None:
         deadline = time.monotonic() + seconds

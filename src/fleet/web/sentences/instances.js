@@ -96,6 +96,7 @@ export const INSTANCES = {
   "instance updated": updated,
   "instance got the present settings of its networks": ({ networks = {} }) =>
     `The guest got the present gateway and DNS servers of ${Object.keys(networks).join(", ") || "its networks"}`,
+  "instance got new UEFI variables": () => "The guest got new UEFI variables",
   "instance updated against its own constraints": () => "A forced change added rules that do not hold on its node",
   usage: ({ "rss kb": resident, "actual kb": allocated }) =>
     resident && allocated

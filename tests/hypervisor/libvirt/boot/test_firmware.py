@@ -7,7 +7,6 @@ import os
 import zlib
 from dataclasses import replace
 from pathlib import Path
-from xml.etree import ElementTree as ET
 
 import pytest
 
@@ -18,7 +17,6 @@ from fleet.hypervisor.libvirt.boot.firmware import (
     find_firmware,
     prepare_uefi,
     read_variables,
-    with_code,
     write_variables,
 )
 from fleet.hypervisor.libvirt.host import Host
@@ -107,15 +105,3 @@ def test_flash_full_of_data_is_not_sent_ahead(tmp_path):
     assert travelling_variables.hand_out(tmp_path) == b""
     with pytest.raises(HypervisorError, match="start it first"):
         travelling_variables.require_sent(tmp_path)
-
-
-def test_moved_definition_forgets_what_a_newer_libvirt_derived():
-    xml = """<domain><os firmware='efi'><firmware><feature enabled='no' name='secure-boot'/></firmware>
-        <loader>/a/code</loader><nvram template='/a/vars' templateFormat='raw'>/g/nvram.fd</nvram></os></domain>"""
-
-    system = ET.fromstring(with_code(xml, "/b/code")).find("os")
-
-    assert system.attrib == {}
-    assert [(part.attrib, part.text) for part in system] == [({}, "/b/code"), ({}, "/g/nvram.fd")]
-    with pytest.raises(HypervisorError, match="no UEFI firmware"):
-        with_code(xml, "")

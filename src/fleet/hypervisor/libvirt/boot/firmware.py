@@ -5,6 +5,8 @@ fleet chooses the firmware and copies its template itself. libvirt would create 
 | when                          | the guest's variables                                                  |
 |-------------------------------|------------------------------------------------------------------------|
 | create, rebuild               | are the template, unless the folder has some already                   |
+| import                        | are laid out in the template; see `formats/uefi/first_variables.py`    |
+| `--reset-variables`           | become the template at the next boot; see `firmware_change.py`         |
 | fork, snapshot                | are copied with `read_variables`                                       |
 | any move on a shared folder   | stay where they are                                                    |
 | any move on a network disk    | are sent ahead, or come from the pool; see `saved_variables.py`        |
@@ -17,21 +19,23 @@ import hashlib
 import json
 import os
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
-from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import AARCH64, Host
-from fleet.hypervisor.libvirt.xml.domain import UefiFiles
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
-from fleet.storage.files import is_present, make_folder
+from fleet.storage.files import is_present, make_folder, sync_folder
+from fleet.storage.formats.uefi import first_variables
+from fleet.storage.formats.uefi.variable_store import BadStore, has_keys, is_bare
 from fleet.storage.home import VARIABLES
 
 # libvirt changes a file's owner, but not its mode. Only the worker and QEMU can pass through INSTANCES_PATH.
@@ -41,27 +45,31 @@ DESCRIPTOR_FOLDERS: Final = (Path("/usr/share/qemu/firmware"), Path("/etc/qemu/f
 PACKAGES: Final = {"x86_64": "ovmf", AARCH64: "qemu-efi-aarch64"}
 READS_MAX: Final = 10
 _CLOCK_TICK_SECONDS_MAX: Final = 1.0
+# Secure Boot needs all three. arm64 has no SMM, so its guests could rewrite their keys.
 _SECURE_BOOT: Final = frozenset({"secure-boot", "enrolled-keys", "requires-smm"})
 
 
 @dataclass(frozen=True, slots=True)
 class UefiFirmware:
     code: Path
-    template: Path  # empty variables
+    template: Path  # the variables of a new guest; for Secure Boot, they hold the keys
 
 
-def find_firmware(host: Host, folders: Sequence[Path] = DESCRIPTOR_FOLDERS) -> UefiFirmware | None:
-    """Return the first installed firmware without Secure Boot, in the order of the descriptors' names."""
+def find_firmware(
+    host: Host, folders: Sequence[Path] = DESCRIPTOR_FOLDERS, *, secure: bool = False
+) -> UefiFirmware | None:
+    """Return the first installed firmware of this kind, in the order of the descriptors' names."""
     descriptors = {path.name: path for folder in folders for path in folder.glob("*.json")}
     for name in sorted(descriptors):
         with suppress(OSError, ValueError, LookupError, TypeError):  # an empty file is the way to hide a descriptor
-            if firmware := _described(json.loads(descriptors[name].read_bytes()), host):
+            if firmware := _described(json.loads(descriptors[name].read_bytes()), host, secure=secure):
                 return firmware
     return None
 
 
-def _described(descriptor: Any, host: Host) -> UefiFirmware | None:
-    if "uefi" not in descriptor["interface-types"] or _SECURE_BOOT.intersection(descriptor["features"]):
+def _described(descriptor: Any, host: Host, *, secure: bool) -> UefiFirmware | None:
+    wanted_features = _SECURE_BOOT if secure else frozenset()
+    if "uefi" not in descriptor["interface-types"] or _SECURE_BOOT & {*descriptor["features"]} != wanted_features:
         return None
     targets = [target for target in descriptor["targets"] if target["architecture"] == host.arch]
     if not any(fnmatch(host.machine, pattern) for target in targets for pattern in target["machines"]):
@@ -71,30 +79,87 @@ def _described(descriptor: Any, host: Host) -> UefiFirmware | None:
     if {code["format"], template["format"]} != {"raw"}:
         return None
     firmware = UefiFirmware(Path(code["filename"]), Path(template["filename"]))
-    return firmware if firmware.code.is_file() and firmware.template.is_file() else None
+    if not firmware.code.is_file() or not firmware.template.is_file():
+        return None
+    return firmware if not secure or has_keys(firmware.template.read_bytes()) else None
 
 
-def require_firmware(host: Host, folders: Sequence[Path]) -> UefiFirmware:
-    firmware = find_firmware(host, folders)
+def require_firmware(host: Host, folders: Sequence[Path], *, secure: bool = False) -> UefiFirmware:
+    firmware = find_firmware(host, folders, secure=secure)
     if firmware is None:
-        raise refused(f"this node has no UEFI firmware without Secure Boot; install {PACKAGES.get(host.arch, 'one')}")
+        kind = "with Secure Boot and enrolled keys" if secure else "without Secure Boot"
+        raise refused(f"this node has no UEFI firmware {kind}; install {PACKAGES.get(host.arch, 'one')}")
     return firmware
 
 
 def prepare_uefi(folder: Path, spec: DomainSpec, host: Host, descriptors: Sequence[Path]) -> UefiFiles | None:
-    """Give a UEFI guest its variables, unless it has some. None: the guest boots with BIOS."""
+    """For a disk that arrives: give it variables if it has booted with UEFI, and has none. None: it boots with BIOS."""
+    if not _has_uefi_disk(folder, spec, host):
+        return None
+    return _prepare(folder, host, descriptors, secure=spec.virtual_hardware.firmware is GuestFirmware.SECURE)
+
+
+def prepare_boot(
+    folder: Path, spec: DomainSpec, host: Host, descriptors: Sequence[Path], wanted: GuestFirmware | None = None
+) -> UefiFiles | None:
+    """For a guest without memory: the changes that its owner has asked for take effect. None: it boots with BIOS."""
+    wanted = wanted or spec.virtual_hardware.firmware
+    if wanted is GuestFirmware.BIOS or (wanted is None and not _has_uefi_disk(folder, spec, host)):
+        return None
+    secure = wanted is GuestFirmware.SECURE
+    if spec.variables_reset and spec.starts:
+        former = read_variables(folder) or b""
+        if not first_variables.has_had_reset(former, spec.variables_reset):
+            template = require_firmware(host, descriptors, secure=secure).template
+            with _store_errors():
+                _replace(folder, first_variables.after_reset(former, template.read_bytes(), spec.variables_reset))
+    return _prepare(folder, host, descriptors, secure=secure)
+
+
+def require_keys(folder: Path, uuid: str) -> None:
+    """Keys are never added to a guest's variables: that would lock a disk whose key the TPM has sealed."""
+    if not has_keys(read_variables(folder) or b""):
+        update = f"fleet instance update {uuid}"
+        raise unfit_request(
+            "the guest's UEFI variables have no keys, or Secure Boot is off in them, so it would boot any system; "
+            f"replace them with `{update} --reset-variables`, or keep them with `{update} --firmware uefi`"
+        )
+
+
+def _has_uefi_disk(folder: Path, spec: DomainSpec, host: Host) -> bool:
+    if spec.firmware is Firmware.UEFI or host.arch == AARCH64:  # arm64 has no BIOS
+        return True
+    with file_errors(f"the UEFI variables of {spec.name} cannot be read"):
+        # A rebuilt ledger may not know the guest's image.
+        return spec.virtual_hardware.firmware is None and is_present(folder / VARIABLES)
+
+
+def _prepare(folder: Path, host: Host, descriptors: Sequence[Path], *, secure: bool) -> UefiFiles:
     variables = folder / VARIABLES
-    is_required = spec.firmware is Firmware.UEFI or host.arch == AARCH64  # arm64 has no BIOS
-    with file_errors(f"the UEFI variables of {spec.name} cannot be written"):
-        if not is_required and not is_present(variables):  # a rebuilt ledger may not know the guest's image
-            return None
-        firmware = require_firmware(host, descriptors)
+    firmware = require_firmware(host, descriptors, secure=secure)
+    with _store_errors():
         if not is_present(variables):
             write_variables(folder, firmware.template.read_bytes(), replace=False)
+        elif variables.stat().st_size < firmware.template.stat().st_size and is_bare(variables.read_bytes()):
+            _replace(folder, first_variables.laid_out(variables.read_bytes(), firmware.template.read_bytes()))
         require_layout(variables.stat().st_size, firmware)
         with suppress(PermissionError):  # it belongs to QEMU, so it got its mode before an earlier start
             variables.chmod(variables.stat().st_mode | VARIABLES_MODE)
-    return UefiFiles(firmware.code, variables)
+    return UefiFiles(firmware.code, variables, is_secure=secure)
+
+
+def _replace(folder: Path, content: bytes) -> None:
+    write_variables(folder, content)
+    sync_folder(folder)
+
+
+@contextmanager
+def _store_errors() -> Iterator[None]:
+    try:
+        with file_errors("the guest's UEFI variables cannot be written"):
+            yield
+    except BadStore as error:
+        raise unfit_request(f"the guest's UEFI variables do not fit this node's firmware: {error}") from error
 
 
 def require_layout(size_bytes: int, firmware: UefiFirmware) -> None:
@@ -156,23 +221,3 @@ def write_variables(folder: Path, content: bytes, *, replace: bool = True) -> No
                     (folder / VARIABLES).hardlink_to(temporary)
         finally:
             temporary.unlink(missing_ok=True)
-
-
-def with_code(xml: str, code: str) -> str:
-    """Rewrite a definition for the firmware of another node, which may have it at another path."""
-    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
-    system = domain.find("os[loader][nvram]")
-    if system is None:
-        return xml
-    if not code:
-        raise refused("the other node has no UEFI firmware")
-    # A newer libvirt adds what it has learned from this node's descriptors.
-    system.attrib.pop("firmware", None)
-    system[:] = [part for part in system if part.tag != "firmware"]
-    for part in system:
-        if part.tag == "loader":
-            part.text = code
-        elif part.tag == "nvram":
-            part.attrib.pop("template", None)
-            part.attrib.pop("templateFormat", None)
-    return ET.tostring(domain, encoding="unicode")

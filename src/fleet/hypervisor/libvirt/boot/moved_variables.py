@@ -12,6 +12,7 @@ libvirt cannot move them under a running guest, so QEMU keeps writing to the *ol
 """
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -92,6 +93,13 @@ def copy_to(definition: ParsedDomain, folder: Path) -> None:
         write_variables(folder, content)
         with file_errors("the guest's UEFI variables cannot be written"):
             sync_folder(folder)
+
+
+def copy_unused(storage: GuestStorage, definition: ParsedDomain, folder: Path) -> None:
+    """A BIOS guest may have kept the variables of an earlier firmware, which its definition does not name."""
+    if not definition.nvram:
+        unused = storage.variables_folder(definition.domain.uuid, definition.domain.disks) / VARIABLES
+        copy_to(replace(definition, nvram=str(unused)), folder)
 
 
 def beside_root(storage: GuestStorage, xml: str) -> str:

@@ -30,7 +30,8 @@ from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
-from fleet.hypervisor.libvirt.xml.domain import GuestFiles, UefiFiles, domain_xml
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress

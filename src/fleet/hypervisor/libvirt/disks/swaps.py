@@ -11,6 +11,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
+from fleet.hypervisor.libvirt.xml.firmware import put_smm
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.storage.guests import GuestStorage
@@ -131,6 +132,7 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]
         [wanted_system] = wanted.findall("os")
         system.attrib = wanted_system.attrib
         system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
+        put_smm(kept)
         metadata_of(kept).update({name: metadata_of(wanted)[name] for name in ("image_sha256", "own_disk")})
 
     for disk in disks:

@@ -25,6 +25,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.display import add_display
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles, add_uefi, put_smm
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
     DIGEST,
@@ -51,12 +52,6 @@ from fleet.model.stored_request import StoredRequest
 STATS_SECONDS: Final = 10
 RESCUE_MARK: Final = "rescue"  # in the metadata of a live definition
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
-
-
-@dataclass(frozen=True, slots=True)
-class UefiFiles:
-    code: Path
-    variables: Path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,6 +143,7 @@ def domain_xml(
     add_display(devices, host)
     put_virtual_hardware(domain, spec.virtual_hardware, files.discs, host)
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
+    put_smm(domain)
     put_address_bits(domain, host)
     put_limits(domain)
     add_ports(devices, kind.get("machine", ""))
@@ -156,8 +152,7 @@ def domain_xml(
 
 def add_boot(system: ET.Element, host: Host, files: GuestFiles, *, saves_buffers: bool) -> None:
     if files.uefi is not None:
-        add(system, "loader", text=str(files.uefi.code), readonly="yes", secure="no", type="pflash")
-        add(system, "nvram", text=str(files.uefi.variables))
+        add_uefi(system, files.uefi)
     if files.kernel is not None:
         add(system, "kernel", text=str(files.kernel))
         if files.initrd is not None:

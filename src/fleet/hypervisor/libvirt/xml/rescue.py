@@ -7,6 +7,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, seed_element, set_volume
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, add_boot, rescue_metadata
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
+from fleet.hypervisor.libvirt.xml.firmware import put_smm
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
 from fleet.model.rescue import Rescue
@@ -43,6 +44,7 @@ def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, r
     system[:] = system.findall("type")
     has_memory_slots = domain.find("maxMemory") is not None
     add_boot(system, host, files, saves_buffers=has_memory_slots and devices.find("hostdev") is None)
+    put_smm(domain)
     remove(domain, "os/boot", "devices/*/boot")
     add(disk, "boot", order="1")
 

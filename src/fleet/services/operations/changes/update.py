@@ -47,6 +47,7 @@ RESTART_FIELDS: Final = PLACEMENT_FIELDS | {
 SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks only at its second boot, so reboot it"
 NEXT_START: Final = "the guest gets these settings at its next start or reboot"
 NEXT_COLD_START: Final = "the devices of the guest change when it is next stopped and started"
+SEALED_SECRETS: Final = "new UEFI variables can lock what its TPM has sealed, so keep its disk's recovery key ready"
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -76,8 +77,9 @@ def update_instance(
     if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
         surveys.doubt(db, uuid)
     with_rules = ctx.configuration().enforces_rules
+    reset_id = ctx.new_uuid() if wanted.reset_variables else ""
     for attempt in range(TRIES_MAX):
-        result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by)
+        result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by, reset_id=reset_id)
         if isinstance(result, UpdateResult):
             break
         ctx.sleep(ctx.uniform(0, PAUSE_SECONDS * 2**attempt))
@@ -102,6 +104,8 @@ def update_instance(
         warnings += outside_warnings(wanted.fixed_addresses, ctx.configuration().networks)
     if not HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
         warnings.append(NEXT_COLD_START)
+    if wanted.reset_variables and result.after.virtual_hardware.tpm:
+        warnings.append(SEALED_SECRETS)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
@@ -133,6 +137,8 @@ def _require_able_worker(db: Database, instance: InstanceView, wanted: InstanceU
     ):
         _require_own_domain(instance)
         require_known_clock(wanted.virtual_hardware.clock)
+    if wanted.reset_variables:
+        _require_own_domain(instance)
 
 
 def _require_own_domain(instance: InstanceView) -> None:

@@ -97,6 +97,7 @@ class MigrationJob(MoveJob):
     needs_variables: bool = False  # for PREPARE: the guest's UEFI variables must be fetched
     landing: MigrationEndpoint | None = None  # for COPY; None: the destination takes no guests
     uefi_code: str = ""  # for COPY: the destination's firmware
+    secure_code: str = ""  # likewise, with Secure Boot
     hardware: Assignment = NO_HARDWARE  # for COPY: what the guest gets on the destination
     machine: str = ""  # for COPY, like the next two; see `MigrationSpec`
     buffered_disks: tuple[str, ...] = ()
@@ -197,6 +198,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
             job,
             landing=endpoint,
             uefi_code=reported.get("uefi_code", ""),
+            secure_code=reported.get("secure_code", ""),
             keeps_io_thread=Feature.IO_THREAD in reported.get("features", ()),
         )
 
@@ -231,8 +233,13 @@ def _preparation(
         job,
         definition=definition_of(operation, instance, name=name, disk_gb=instance.sizes.current.disk_gb),
         cpu_features=tuple(cpu_features.of_guest(instance.guest)),
-        needs_variables=instance.pool not in job.shared_pools and Feature.UEFI in instance.guest.get("features", ()),
+        needs_variables=instance.pool not in job.shared_pools and _may_have_variables(instance),
     )
+
+
+def _may_have_variables(instance: InstanceView) -> bool:
+    """A guest keeps its UEFI variables when its owner changes its firmware to BIOS."""
+    return Feature.UEFI in instance.guest.get("features", ()) or instance.virtual_hardware.firmware is not None
 
 
 def _missing_features(db: Database, instance: InstanceView, destination: str) -> list[str]:

@@ -107,6 +107,14 @@ def confirm_networks(scope: NodeScope, uuid: Id, revision: int | None) -> None:
         interface_changes.free_left(scope.db, instance)
 
 
+@node_call("guests.confirm_reset")
+def confirm_reset(scope: NodeScope, uuid: Id, reset_id: Id) -> None:
+    """The guest has the new UEFI variables that its owner has asked for."""
+    instance = instances.get(scope.db, uuid)
+    if instance and instance.node_id is not None and scope.allows(instance.node_id):
+        updates.end_reset(scope.db, uuid, reset_id)
+
+
 @node_call("guests.facts")
 def report_facts(scope: NodeScope, node_id: int, uuid: Id, guest: GuestInfo) -> None:
     scope.require(node_id)

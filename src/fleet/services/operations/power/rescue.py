@@ -24,6 +24,7 @@ from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
@@ -126,6 +127,14 @@ def _require_bootable(situation: Situation, image: Image) -> None:
         raise invalid("image", f"image {image.name} is for {image.arch}, and the instance runs on {arch}")
     if image.firmware is Firmware.UEFI and not has_feature(situation.db, node.name, Feature.UEFI):
         raise invalid("image", f"image {image.name} needs UEFI, which the instance's node lacks")
+    instance = situation.instance
+    # A guest's own image may boot both ways, although it is registered for BIOS.
+    may_be_signed = image.format is not ImageFormat.KERNEL and (
+        image.firmware is Firmware.UEFI or image.id == instance.image_id
+    )
+    if instance.virtual_hardware.firmware is GuestFirmware.SECURE and not may_be_signed:
+        problem = f"image {image.name} is no disk for UEFI, and the rescue of this instance has Secure Boot too"
+        raise invalid("image", f"{problem}; choose a signed image, or update the instance with --firmware uefi")
 
 
 # The reports of the node
