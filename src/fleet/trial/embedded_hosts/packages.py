@@ -1,4 +1,4 @@
-"""The distribution's packages with libvirt, QEMU, a kernel, xterm.js and noVNC, unpacked and not installed."""
+"""The distribution's packages with libvirt, QEMU, swtpm, a kernel, xterm.js and noVNC, unpacked and not installed."""
 
 import contextlib
 import hashlib
@@ -25,8 +25,10 @@ PROGRAMS: Final = (
     "qemu-system-x86",
     "qemu-utils",
     "redis-server",
+    "swtpm",
+    "swtpm-tools",
 )
-COMMANDS: Final = (*installed.COMMANDS, "redis-server")
+COMMANDS: Final = (*installed.COMMANDS, "redis-server", "swtpm", "swtpm_setup")
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 BINDING: Final = "python3-libvirt"
 # The part of the web console that each package draws. The browser needs none of their dependencies.

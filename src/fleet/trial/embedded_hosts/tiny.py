@@ -284,7 +284,7 @@ def build(kernel: Kernel, root: Path, target: Path) -> None:
         "modules/order": (0o644, "\n".join(modules).encode()),
         **{f"modules/{name}": (0o644, content) for name, content in modules.items()},
     }
-    for library in _libraries_of(dropbear, root):
+    for library in libraries_of(dropbear, root):
         files[f"lib/{library.name}"] = (0o755, library.read_bytes())
     (target / "initramfs").write_bytes(gzip.compress(newc_archive(files), 6, mtime=0))
 
@@ -311,7 +311,7 @@ def _read_module(path: Path, root: Path) -> bytes:
     return path.read_bytes()
 
 
-def _libraries_of(program: Path, root: Path) -> list[Path]:
+def libraries_of(program: Path, root: Path) -> list[Path]:
     listing = _output([LOADER, "--list", program], root).decode()
     return [Path(path) for path in re.findall(r"(?m)^\s*(?:\S+ => )?(/.+) \(0x", listing)]
 

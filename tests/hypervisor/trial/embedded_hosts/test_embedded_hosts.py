@@ -34,10 +34,12 @@ STRANGER = 61234  # no such user exists
 # No kernel and started paused, so it uses no CPU time.
 PAUSED_GUEST = """
 <domain type='qemu'>
-  <name>paused</name><memory unit='MiB'>16</memory>
+  <name>paused</name><uuid>{uuid}</uuid><memory unit='MiB'>16</memory>
   <os><type arch='x86_64' machine='pc'>hvm</type></os>
+  <devices>{devices}</devices>
 </domain>
 """
+TPM = "<tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>"
 TINY_GUEST = """
 <domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>
   <name>tiny</name><uuid>{uuid}</uuid><memory unit='MiB'>96</memory>
@@ -81,8 +83,8 @@ def processes_of(host: LibvirtHost) -> list[int]:
     return found
 
 
-def start_paused_guest(host: LibvirtHost) -> None:
-    (host.state / "guest.xml").write_text(PAUSED_GUEST)
+def start_paused_guest(host: LibvirtHost, devices: str = "") -> None:
+    (host.state / "guest.xml").write_text(PAUSED_GUEST.format(uuid=UUID, devices=devices))
     host.run(["virsh", "create", "--paused", "guest.xml"])
 
 
@@ -273,18 +275,19 @@ def test_services_find_binding_and_are_started_again(host_packages: Path, hosts_
     host.stop()
 
 
-def test_host_runs_guests_with_long_state_path(host_packages: Path, hosts_folder: Path) -> None:
+def test_host_runs_guests_with_a_tpm_and_a_long_state_path(host_packages: Path, hosts_folder: Path) -> None:
     folder = hosts_folder / ("long" * 50)
     folder.mkdir()
     host = LibvirtHost(host_packages, folder / "host-a")
 
-    start_paused_guest(host)
+    start_paused_guest(host, TPM)
 
+    assert (host.state / "etc/var/lib/swtpm-localca/signkey.pem").exists()  # not the machine's own authority
     host.stop()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the other tests run as an ordinary user already")
-def test_unprivileged_user_can_run_guests(
+def test_unprivileged_user_can_run_guests_with_a_tpm(
     host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Copy the packages and the program, which the other user cannot read. Use the distribution's interpreter.
@@ -296,10 +299,11 @@ def test_unprivileged_user_can_run_guests(
         os.chown(folder, STRANGER, STRANGER)
     monkeypatch.setattr(machine, "__file__", str(program))
     monkeypatch.setattr(sys, "executable", "/usr/bin/python3")
+    monkeypatch.setenv("TMPDIR", str(hosts_folder))  # for swtpm_setup
     user = ["setpriv", f"--reuid={STRANGER}", f"--regid={STRANGER}", "--clear-groups"]
     host = LibvirtHost(unpacked, hosts_folder / "hosts/host-a", wrapper=user)
 
-    start_paused_guest(host)
+    start_paused_guest(host, TPM)
 
     assert {Path(f"/proc/{pid}").stat().st_uid for pid in processes_of(host)} == {STRANGER}
     host.stop()
