@@ -68,7 +68,7 @@ class TpmHelper:
         with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
             connection.settimeout(WAIT_SECONDS)
             connection.connect(str(self.path))
-            with suppress(BrokenPipeError):  # a stranger's refusal comes before its request
+            with suppress(ConnectionError):  # a stranger's refusal comes before its request
                 _send(connection, request, content)
             status, answer = _receive(reader)
         if status != "0":
@@ -105,10 +105,11 @@ def _require_peer(connection: socket.socket, worker_uid: int) -> None:
 
 
 def _carry_out(folder: TpmFolder, request: str, content: bytes) -> bytes:
+    if not folder.path.is_dir():
+        raise OSError(errno.ENOENT, f"{folder.path} is missing; restart sf-tpm, which makes it")
     match request.split(" "):
         case ["check", "-"]:
-            if not os.access(folder.path, os.W_OK):
-                raise OSError(errno.ENOENT, f"{folder.path} is missing or read-only")
+            pass
         case ["version", uuid]:
             return (folder.version(uuid) or "").encode()
         case ["read", uuid]:
