@@ -248,6 +248,7 @@ class Host(HostCopies, HostMigrations):
             guest.spec = replace(guest.saved_spec, hardware=guest.spec.hardware)
         guest.state = DomainState.RUNNING
         guest.stopped_by = None
+        guest.starts += 1
         self.write(uuid)
 
     def start_from_disc(self, uuid, progress=None):

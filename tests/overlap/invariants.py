@@ -4,6 +4,7 @@ from pathlib import Path
 
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
+from fleet.model.identity import first_uuid
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import hardware, promises
@@ -229,6 +230,8 @@ class Invariants:
             for uuid, guest in node.host.guests.items():
                 if guest.state is not DomainState.RUNNING or node.was_removed:
                     continue
+                if bearers.setdefault(first_uuid(uuid, guest.spec.request), uuid) != uuid:
+                    raise Violation("two guests run as one machine", f"{guest.spec.name} on {node.name}")
                 for interface in guest.spec.interfaces:
                     if bearers.setdefault(interface.mac, uuid) != uuid:
                         raise Violation("two guests run with one MAC address", f"{guest.spec.name} on {node.name}")

@@ -108,6 +108,18 @@ RECREATES = Theme(
     weights={"recreate": 15, "back_up": 1, "restore_ledger": 0.5, "rebuild_ledger": 0.5},
     promptness=(0.3, 0.7, 1),
 )
+TAKEOVERS = Theme(
+    subject={"power": 4, "stop": 4, "delete": 0.5, "power_off": 0.5, "disturb": 1, "cancel": 1, "kill_worker": 0.5},
+    weights={
+        "adopt": 8,
+        "begin_import": 8,
+        "take_over": 6,
+        "back_up": 0.5,
+        "restore_ledger": 0.3,
+        "rebuild_ledger": 0.5,
+    },
+    promptness=(0.3, 0.7, 1),
+)
 REINSTALLED_HOSTS = replace(
     DATA_DISKS,
     subject={
@@ -152,6 +164,8 @@ def theme_of(seed: int) -> Theme:
         return RECREATES
     if seed % 80 == 64:
         return REINSTALLED_HOSTS
+    if seed % 80 == 24:
+        return TAKEOVERS
     if seed % 80 == 57:
         return CHAINS
     if seed % 80 == 3:

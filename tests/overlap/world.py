@@ -14,6 +14,8 @@ from pathlib import Path
 
 import fleet
 from fleet.config import load_settings
+from fleet.ledger import takeovers
+from fleet.ledger.plan import Takeover
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import WorkerSilent
 from fleet.queue.jobs import NOTICE, WakeUp
@@ -35,7 +37,7 @@ from tests.overlap.pools import Folder, Pool
 from tests.overlap.processes import Process
 
 RENAMED = "-renamed"  # a rename adds or removes this, and steps know an instance by its name without it
-_NAME = f"replace(i.name, '{RENAMED}', '')"
+_NAME = f"replace(replace(i.name, '{RENAMED}', ''), '{takeovers.SUFFIX}', '')"
 _IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None  # the store syncs each file
 _settings = cache(partial(load_settings, None, {"FLEET_CONFIG": "/dev/null"}))
 
@@ -47,6 +49,7 @@ class World:
         self.nodes: dict[str, Node] = {}
         self.paused_by_operator: set[str] = set()  # uuids
         self.uuids: dict[str, str] = {}  # of the instances, by name
+        self.imports: dict[str, tuple[Takeover, int]] = {}  # by name, with the starts that the guest has had
         self.instances_max = 4  # random steps create no more
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.backup: Dump | None = None

@@ -19,6 +19,7 @@ from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.console import SessionKind
 from fleet.queue.questions import ANSWER_SECONDS, Message
 from fleet.services.operations.node.node_queries import LIMIT_MAX
+from fleet.sysfs.boot_id import boot_id
 
 PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 SIZES_SECONDS: Final = ANSWER_SECONDS - 2
@@ -51,6 +52,9 @@ def answer_question(  # noqa: PLR0911 - one return for each kind of question
             return _surviving_disks(drivers(question["node"]), question)
         if "switch_signs" in question:
             return _switch_signs(drivers(question["node"]), question)
+        if "definition" in question:
+            xml = drivers(question["node"]).stored_definition(question["definition"])
+            return {"xml": xml, "host_boot_id": boot_id()}
         if "console" in question:
             return _console(drivers(own_node), question)
         if "variables" in question or "release_hold" in question:

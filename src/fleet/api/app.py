@@ -67,6 +67,7 @@ from fleet.api.routers import (
     spawns,
     status,
     storage_pools,
+    takeovers,
     tasks,
 )
 from fleet.api.shakenfist import entry as shakenfist
@@ -113,6 +114,7 @@ _ROUTERS: Final = (
     images,
     disk_snapshots,
     recreate,
+    takeovers,
     snapshot_imports,
     snapshot_pieces,
     snapshot_policies,

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from fleet.client.client import Client
     from fleet.client.instances import Accepted, AcceptedGroup, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
+        AdoptedDefinition,
         Block,
         Ceilings,
         Claim,
@@ -73,6 +74,7 @@ if TYPE_CHECKING:
         SnapshotDisk,
         SnapshotPolicy,
         Status,
+        TakeoverPreview,
         Task,
         Top,
         UpdatedInstance,
@@ -92,6 +94,7 @@ __all__ = [
     "Accepted",
     "AcceptedGroup",
     "AddressTaken",
+    "AdoptedDefinition",
     "AmbiguousName",
     "ApiError",
     "Block",
@@ -149,6 +152,7 @@ __all__ = [
     "SnapshotDisk",
     "SnapshotPolicy",
     "Status",
+    "TakeoverPreview",
     "Task",
     "Top",
     "Unauthenticated",

@@ -8,6 +8,7 @@ from fleet.client import waiting
 from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse, WaitError, WaitFailed
 from fleet.client.events import EventSearch, events_of
 from fleet.client.records import (
+    AdoptedDefinition,
     ConsoleText,
     Event,
     Explanation,
@@ -15,6 +16,7 @@ from fleet.client.records import (
     LoadHistory,
     Operation,
     RecreatePreview,
+    TakeoverPreview,
     Top,
     UpdatedInstance,
 )
@@ -403,6 +405,24 @@ class Instances:
         """Say what `recreate` would do, and change nothing. Raises if the guest exists or may still run."""
         body = without_none(snapshot=snapshot, namespace=namespace, name=name, dry_run=True)
         return RecreatePreview.of(self._session.request("POST", "/instances/recreate", body))
+
+    def definition(self, adopted: InstanceReference) -> AdoptedDefinition:
+        """Ask the node for the libvirt definition of an adopted guest. Admin only."""
+        return AdoptedDefinition.of(self._session.get(f"{instance_path(adopted)}/definition"))
+
+    def take_over(
+        self, adopted: InstanceReference, last_start: int, name: str, **fields: Unpack[InstanceFields]
+    ) -> Accepted:
+        """Like `create`, but replace a stopped, adopted guest. Take `last_start` from `definition`, before any copy."""
+        body = {"instance": without_none(name=name, **fields), "last_start": last_start}
+        return Accepted(self._session, self._place(f"{instance_path(adopted)}/takeover", body), name, DISK_WAIT_SECONDS)
+
+    def preview_take_over(
+        self, adopted: InstanceReference, last_start: int, name: str, **fields: Unpack[InstanceFields]
+    ) -> TakeoverPreview:
+        """Say what `take_over` would do, and change nothing. Raises if the guest is not stopped."""
+        body = {"instance": without_none(name=name, **fields), "last_start": last_start, "dry_run": True}
+        return TakeoverPreview.of(self._session.request("POST", f"{instance_path(adopted)}/takeover", body))
 
     def restore(self, instance: InstanceReference, snapshot: str, *, disks: Sequence[str] | None = None) -> Accepted:
         """Replace the disks of a stopped instance with those that a snapshot has, or only `disks`, such as `root`."""

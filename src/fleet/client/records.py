@@ -191,6 +191,21 @@ class Explanation(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class AdoptedDefinition(Record):
+    """The paths in `xml` are valid on the host whose kernel has `host_boot_id`."""
+
+    xml: str
+    host_boot_id: str
+    last_start: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class TakeoverPreview(Record):
+    adopted_name: str
+    placement: Explanation
+
+
+@dataclass(frozen=True, kw_only=True)
 class RecreatePreview(Record):
     name: str
     not_restored: list[str]

@@ -18,7 +18,7 @@ from urllib.parse import quote, urlencode
 from fleet.client.errors import InvalidArgument
 
 KEYED: Final = re.compile(
-    r"/instances(/batch|/recreate|/[^/]+/(disks|fork|snapshots))?"
+    r"/instances(/batch|/recreate|/[^/]+/(disks|fork|snapshots|takeover))?"
     r"|/images"
     r"|/networks"
     r"|/nodes(/[^/]+/token)?"

@@ -476,7 +476,11 @@ class Hypervisor(Protocol):
         """
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
-        """Mark a foreign domain as fleet's without interrupting its guest."""
+        """Mark a foreign domain as fleet's without interrupting its guest. An adopted domain has no autostart."""
+
+    def stored_definition(self, uuid: str) -> str:
+        """Return the XML with which libvirt would start the domain next."""
+        raise refused("the node has no libvirt")
 
     def read_record(self, uuid: str) -> DomainRecord | None:
         """None: there is no such domain."""

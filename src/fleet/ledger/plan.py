@@ -227,6 +227,15 @@ class AbortMove:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Takeover:
+    """The new instance replaces an adopted guest (`takeovers.py`)."""
+
+    uuid: str  # of the adopted instance
+    last_start: int  # as it was before the copy of its disks began
+    by: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     charge: Growth | SettleCharge | ReleaseCharges | SettleMove | AbortMove | None = None
     guards: Guards | None = None  # None: the growth records a fact, or an operator forces it
@@ -234,6 +243,7 @@ class Plan:
     changes: tuple[InstanceChange | OperationUpdate, ...] = ()
     instance: NewInstance | None = None
     joins: Joins | None = None  # only with the first charge of a created instance
+    takeover: Takeover | None = None  # likewise
     operation: NewOperation | None = None
     disk_snapshot: DiskSnapshotChange | None = None
     discs: tuple[DiscChange, ...] = ()

@@ -171,6 +171,14 @@ def update(
         return outcome
 
 
+def rename(conn: Connection, instance: InstanceView, name: str, by: str) -> None:
+    """The caller has locked the namespace and the instance."""
+    result = _changed(instance, InstanceUpdate(name=name), None)
+    if result.changed:
+        _write(conn, result, _events(result, by))
+        RAISE_GENERATION.run(conn, nodes=[instance.node_id])  # against the lock order, but a deadlock repeats the work
+
+
 def follow_networks(db: Database, instance: InstanceView) -> InstanceView | None:
     """Give a guest that is about to boot the present gateways and DNS servers. None: nothing has changed."""
     uuid = instance.uuid

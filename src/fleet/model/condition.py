@@ -49,6 +49,7 @@ class ConditionKind(StrEnum):
     NODE_CORDONED = "node_cordoned"
     OPERATIONS_OVERDUE = "operations_overdue"
     DOMAINS_DIFFER = "domains_differ"
+    REPLACED_GUEST_RUNS = "replaced_guest_runs"
     GUESTS_CANNOT_LEAVE = "guests_cannot_leave"
     GUESTS_LOST = "guests_lost"
     GUESTS_GONE = "guests_gone"
@@ -151,6 +152,7 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "node", "A worker has left due operations untouched for ten minutes.", "FleetOperationsOverdue"
     ),
     ConditionKind.DOMAINS_DIFFER: Traits("node", "The domains of a node differ from the ledger.", "FleetDomainsDiffer"),
+    ConditionKind.REPLACED_GUEST_RUNS: Traits("instance", "An adopted guest runs, although an import has replaced it."),
     ConditionKind.GUESTS_CANNOT_LEAVE: Traits(
         "node", "With `AUTO_LEAVE_BROKEN_HOST`: guests stay on a node that has lost their storage or network."
     ),

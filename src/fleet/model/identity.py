@@ -1,4 +1,7 @@
-"""What makes a recreated instance the same machine, although it has a new uuid (docs/adr/0074)."""
+"""What makes a recreated instance the same machine, although it has a new uuid (docs/adr/0074).
+
+The instance that replaces an adopted guest has an identity too (`ledger/takeovers.py`).
+"""
 
 from pydantic import Field
 

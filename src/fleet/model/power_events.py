@@ -4,10 +4,12 @@ from typing import Final
 
 from fleet.model.domain import StopCause
 
+START_REQUESTED: Final = "instance start requested"
 STARTED: Final = "instance started"
 STOPPED: Final = "instance stopped"
 REBOOTED: Final = "instance rebooted"
 STARTED_ON_NODE: Final = "guest was started on its node"
+PAUSED: Final = "guest was paused"
 STOPPED_BY: Final = {
     StopCause.GUEST: "guest powered itself off",
     StopCause.FORCED: "guest was stopped on its node",

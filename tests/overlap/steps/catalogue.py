@@ -19,6 +19,7 @@ from tests.overlap.steps import (
     rescues,
     revivals,
     snapshots,
+    takeovers,
 )
 from tests.overlap.steps.base import REGISTERED
 
@@ -36,6 +37,7 @@ SUBJECTS = (
     rescues,
     revivals,
     discs,
+    takeovers,
 )
 STEPS = {
     name: step for subject in SUBJECTS for name, step in REGISTERED.items() if step.run.__module__ == subject.__name__

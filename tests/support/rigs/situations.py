@@ -176,6 +176,23 @@ def _maintenance(scene, _uuid):
     fleet_setup.execute(scene.db, f"REPLACE INTO maintenance_nodes {row}", node=scene.node)
 
 
+def _link(scene, successor, adopted):
+    """Make `successor` the result of a takeover."""
+    identity = f"JSON_OBJECT('uuid', '{adopted}', 'cloud_init_id', '{adopted}')"
+    scene.set(adopted, origin="'adopted'")
+    scene.set(successor, identity_uuid=f"'{adopted}'", request=f"JSON_SET(request, '$.identity', {identity})")
+
+
+def _replaced(scene, uuid):
+    _link(scene, placement_setup.created(scene.ctx, {"placement": {"node": "third"}}).uuid, uuid)
+
+
+def _original_runs(scene, uuid):
+    original = placement_setup.created(scene.ctx, {"placement": {"node": "third"}}).uuid
+    scene.set(original, state="'running'")
+    _link(scene, uuid, original)
+
+
 def _drain(scene, _uuid):
     fleet_setup.execute(scene.db, "UPDATE nodes SET scheduling = 'draining' WHERE name = :node", node=scene.node)
 
@@ -222,6 +239,8 @@ SITUATIONS = {
     "sleeping": _setting(state="'stopped'", sleeping="1"),
     "paused": _setting(state="'running'", pause_reason="'user'"),
     "off": _setting(state="'stopped'"),
+    "replaced": _replaced,
+    "original_runs": _original_runs,
     "rescue": lambda scene, uuid: scene.store(uuid, "rescue", asdict(Rescue(image="tools", disk_gb=3, is_over=True))),
     "rescue_system": _rescue,
     "paused_rescue_system": lambda scene, uuid: _rescue(scene, uuid, pause_reason="'user'"),

@@ -17,6 +17,8 @@ from fleet.model.units import GIB
 
 def mark(lib: Any, domain: Any, folder: Path, names: Mapping[str, str]) -> None:
     definition = read_definition(domain.XMLDesc(0))
+    if definition.domain.adopted:
+        domain.setAutostart(0)
     if definition.domain.owned:
         return
     if not domain.isPersistent():

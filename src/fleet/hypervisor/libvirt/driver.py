@@ -384,6 +384,14 @@ class LibvirtHypervisor(Hypervisor):
         self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
         self._link.changed(uuid)
 
+    def stored_definition(self, uuid: str) -> str:
+        xml: str | None = self._link.on_domain(
+            uuid, lambda domain: domain.XMLDesc(self._libvirt.VIR_DOMAIN_XML_INACTIVE)
+        )
+        if xml is None:
+            raise refused(f"the node has no domain {uuid}")
+        return xml
+
     def read_record(self, uuid: str) -> DomainRecord | None:
         definition = self._link.on_domain(uuid, self._link.definition)
         return None if definition is None else definition.domain.record

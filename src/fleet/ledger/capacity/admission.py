@@ -27,7 +27,7 @@ from typing import Any
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from fleet.ledger import plan_rows
+from fleet.ledger import plan_rows, takeovers
 from fleet.ledger.capacity import (
     charges,
     claim_resource_guard,
@@ -233,13 +233,16 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
 def _with_name_and_addresses(conn: Connection, plan: Plan, admission: Admission) -> Admission:
     # A rebuild of the ledger records a guest that has its identity and its addresses already.
     new = plan.instance if plan.instance is not None and plan.instance.origin is Origin.CREATED else None
-    if new is not None and new.request.identity is not None:
+    if new is not None and plan.takeover is not None:
+        takeovers.set_aside(conn, plan.takeover, new)
+    elif new is not None and new.request.identity is not None:
         identities.reserve(conn, new)
     if new is not None and new.request.unique_name:
         instance_names.reserve(conn, new.namespace, new.request.name)
     (admission,) = _with_addresses(Batch(conn), [admission])
     if new is not None:
-        addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
+        original = plan.takeover.uuid if plan.takeover else None
+        addresses.reserve(conn, new.uuid, addresses.named_by(new.request), original)
     if new is not None and new.request.identity is not None:
         for floating in sorted(floating_addresses(new.request.stored())):
             addresses.reserve_floating(conn, new.uuid, addresses.Address(*floating))

@@ -7,7 +7,7 @@ What the guest relies on is added too (`networks/reliance.py`). The progress is 
 |-------------|----------------------------------------------------------------------------------------------|
 | `no`        | the default, also for 0.1.0; set again when the node reports on the guest                    |
 | `duplicate` | another instance has one of them, and an event says so; tried again, as that one may be gone |
-| `yes`       | each address has its row                                                                     |
+| `yes`       | each address has its row, or is shared between an adopted guest and its successor            |
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,6 +37,10 @@ UNLISTED = Sql("""
     WHERE state <> 'deleted' AND addresses_listed <> 'yes'
         AND (guest IS NOT NULL OR origin <> 'created') AND uuid > :after
     ORDER BY uuid LIMIT :limit
+""")
+ARE_ONE_MACHINE = Sql("""
+    SELECT 1 FROM instances i JOIN instances old ON old.uuid = i.identity_uuid AND old.origin = 'adopted'
+    WHERE i.uuid IN :uuids AND old.uuid IN :uuids
 """)
 MARK = Sql("UPDATE instances SET addresses_listed = :listed WHERE uuid = :uuid AND updated_at = :as_of_us")
 
@@ -101,8 +105,10 @@ def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
         for address in sorted(wanted):
             holder = addresses.hold(conn, instance.uuid, address)
             if holder is None:
-                if instance.listed == "duplicate":
+                if instance.listed == "duplicate" or instance.adopted or "identity" in instance.request:
                     addresses.unshare(conn, instance.uuid, address, Role.DUPLICATE)
+                continue
+            if ARE_ONE_MACHINE.first(conn, uuids=[instance.uuid, holder.uuid]):
                 continue
             marks[instance.uuid] = "duplicate"
             duplicates.append(Duplicate(address, holder, instance))

@@ -117,7 +117,7 @@ SHARES = Sql(
 SHARER = Sql(f"""
     SELECT a.instance_uuid AS uuid, i.namespace, i.name, i.state, a.role {SHARERS}
     WHERE a.network = :network AND a.address = :address AND a.instance_uuid <> :uuid AND a.role IN :roles
-        AND {IS_SHARED}
+        [AND a.instance_uuid <> :original] AND {IS_SHARED}
     ORDER BY a.instance_uuid LIMIT 1
 """)
 UNSHARED = Sql(
@@ -167,13 +167,18 @@ def insert_chosen(target: Connection | Batch, uuid: str, request: StoredRequest)
         INSERT.into(target, address._asdict(), uuid=uuid)
 
 
-def reserve(conn: Connection, uuid: str, named: Iterable[Address]) -> None:
-    """Raise AddressTaken, or give the addresses to the instance when the transaction commits."""
+def reserve(conn: Connection, uuid: str, named: Iterable[Address], original: str | None = None) -> None:
+    """Raise AddressTaken, or give the addresses to the instance when the transaction commits.
+
+    It shares those of `original`, the adopted guest that it replaces.
+    """
     for address in sorted(named):
         other = take(conn, uuid, address)
         if other is not None:
-            raise _taken(conn, address, other)
-        _require_unshared(conn, uuid, address, _ANSWERING)
+            if other.uuid != original:
+                raise _taken(conn, address, other)
+            share(conn, uuid, address, Role.DUPLICATE)
+        _require_unshared(conn, uuid, address, _ANSWERING, original)
 
 
 def reserve_floating(conn: Connection, uuid: str, address: Address) -> None:
@@ -236,12 +241,12 @@ def take(conn: Connection, uuid: str, address: Address) -> Holder | None:
     return None if found.uuid == uuid else found
 
 
-def require_free(source: Source, named: Iterable[Address]) -> None:
+def require_free(source: Source, named: Iterable[Address], original: str | None = None) -> None:
     for address in sorted(named):
         found = holder(source, address)
-        if found is not None and not found.is_free:
+        if found is not None and not found.is_free and found.uuid != original:
             raise _taken(source, address, found)
-        _require_unshared(source, NO_INSTANCE, address, _ANSWERING)
+        _require_unshared(source, NO_INSTANCE, address, _ANSWERING, original)
 
 
 def is_free(source: Source, address: Address, *, to_float: bool = False) -> bool:
@@ -250,7 +255,7 @@ def is_free(source: Source, address: Address, *, to_float: bool = False) -> bool
     if found is not None and not found.is_free:
         return False
     roles = [str(role) for role in (_OWNING if to_float else _ANSWERING)]
-    return SHARER.first(source, **address._asdict(), uuid=NO_INSTANCE, roles=roles) is None
+    return SHARER.first(source, **address._asdict(), uuid=NO_INSTANCE, roles=roles, original=None) is None
 
 
 def holder(source: Source, address: Address) -> Holder | None:
@@ -276,8 +281,10 @@ def remove_free(db: Database) -> bool:
     return FREED_MAX in {len(rows), len(shared_rows)}
 
 
-def _require_unshared(source: Source, uuid: str, address: Address, roles: Collection[Role]) -> None:
-    row = SHARER.first(source, **address._asdict(), uuid=uuid, roles=[str(role) for role in roles])
+def _require_unshared(
+    source: Source, uuid: str, address: Address, roles: Collection[Role], original: str | None = None
+) -> None:
+    row = SHARER.first(source, **address._asdict(), uuid=uuid, roles=[str(role) for role in roles], original=original)
     if row is None:
         return
     sharer = f"instance {row['name']} ({row['uuid']}) in namespace {row['namespace']}"

@@ -172,7 +172,8 @@ def _reserve_named(conn: Connection, instance: InstanceView, request: StoredRequ
     if len(set(macs.values())) < len(macs):
         raise invalid("fixed_addresses", "names a MAC address that another interface of the instance has")
     named = addresses.named_in(request) - addresses.named_in(instance.request)
-    addresses.reserve(conn, uuid, named | {Address(EVERY_NETWORK, macs[name]) for name in joined})
+    named |= {Address(EVERY_NETWORK, macs[name]) for name in joined}
+    addresses.reserve(conn, uuid, named, request.get("identity", {}).get("uuid"))
 
 
 def _reserve_floating(

@@ -1,9 +1,13 @@
-"""Guests that should run and do not, although they have not halted. All those of one node are one condition."""
+"""Guests that should run and do not, although they have not halted, and adopted guests that must not run and do.
+
+The former are one condition for each node.
+"""
 
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from fleet.ledger import takeovers
 from fleet.ledger.checks import neglected
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
@@ -18,12 +22,29 @@ PAUSE_SECONDS: Final = 30.0
 
 
 def probe(db: Database) -> Probe:
-    kinds = {Kind.GUESTS_CANNOT_LEAVE, Kind.GUESTS_LOST, Kind.GUESTS_GONE, Kind.STARTS_WAITING}
+    kinds = {
+        Kind.GUESTS_CANNOT_LEAVE,
+        Kind.GUESTS_LOST,
+        Kind.GUESTS_GONE,
+        Kind.STARTS_WAITING,
+        Kind.REPLACED_GUEST_RUNS,
+    }
     return Probe(kinds, partial(_find, db), PAUSE_SECONDS)
 
 
 def _find(db: Database) -> Iterator[Condition]:
     yield from _staying_guests(db)
+    for original in takeovers.running_originals(db):
+        yield Condition(
+            kind=Kind.REPLACED_GUEST_RUNS,
+            key=original.uuid,
+            severity=Severity.CRITICAL,
+            object=original.uuid,
+            sentence=f"The adopted guest {original.full_name} runs, although instance {original.successor} has "
+            "replaced it. Both have the same addresses, and their data drifts apart.",
+            next_step=f"Run `fleet instance stop {original.full_name}`, and check its autostart with `virsh dominfo`. "
+            f"To go back to the adopted guest, delete {original.successor} instead.",
+        )
     for node, names in neglected.lost_guests(db).items():
         yield Condition(
             kind=Kind.GUESTS_LOST,

@@ -117,7 +117,15 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         accepts=Accepts(
             verb="be started",
             states=HAS_GUEST,
-            refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.RESCUE_SYSTEM, Obstacle.MAINTENANCE}),
+            refused_by=frozenset(
+                {
+                    Obstacle.EXTERNAL,
+                    Obstacle.RESCUE_SYSTEM,
+                    Obstacle.REPLACED,
+                    Obstacle.ORIGINAL_RUNS,
+                    Obstacle.MAINTENANCE,
+                }
+            ),
             feature=None,
         ),
         cancel=Cancel.UNLESS_HELD,
@@ -147,7 +155,9 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         accepts=Accepts(
             verb="be rebooted",
             states=HAS_GUEST,
-            refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.OFF, Obstacle.MAINTENANCE}),
+            refused_by=frozenset(
+                {Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.REPLACED, Obstacle.OFF, Obstacle.MAINTENANCE}
+            ),
             feature=None,
         ),
         cancel=Cancel.ANY_TIME,

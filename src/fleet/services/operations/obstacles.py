@@ -6,6 +6,7 @@ from enum import Enum, IntEnum, auto
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from fleet.ledger import takeovers
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
@@ -39,6 +40,8 @@ class Obstacle(Enum):
     SLEEPING = auto()
     PAUSED = auto()
     OFF = auto()  # it is stopped, or will be at the end of its queue
+    REPLACED = auto()  # it is adopted, and an import has made its successor
+    ORIGINAL_RUNS = auto()  # it is that successor, and virsh has started the adopted guest
     PASSTHROUGH_IN_USE = auto()
     MAINTENANCE = auto()  # its guest must stay off
     DRAIN = auto()
@@ -236,6 +239,20 @@ def _off(situation: Situation, _accepts: Accepts) -> FleetError | None:
     return Conflict("the instance is stopped; start it instead", state=str(InstanceState.STOPPED))
 
 
+def _replaced(situation: Situation, _accepts: Accepts) -> FleetError | None:
+    problem = takeovers.why_replaced(situation.db, situation.instance)
+    return None if problem is None else Conflict(problem, state="replaced")
+
+
+def _original_runs(situation: Situation, _accepts: Accepts) -> FleetError | None:
+    if "identity" not in situation.instance.request:
+        return None
+    for original in takeovers.running_originals(situation.db, situation.instance.uuid):
+        problem = "the adopted guest that this instance has replaced is running"
+        return Conflict(f"{problem}; stop it first: `fleet instance stop {original.full_name} --wait`")
+    return None
+
+
 def _passthrough_in_use(situation: Situation, accepts: Accepts) -> FleetError | None:
     return hardware_moves.passthrough_in_use(situation.db, situation.instance, accepts.verb)
 
@@ -282,9 +299,11 @@ CHECKS: Final[Mapping[Obstacle, Check]] = {
     Obstacle.RESCUE: Check(When.SOON, _rescue),
     Obstacle.RESCUE_SYSTEM: Check(When.SOON, _rescue_system),
     Obstacle.PROTECTED: Check(When.SOON, _protected),
+    Obstacle.REPLACED: Check(When.SOON, _replaced),
     Obstacle.SLEEPING: Check(When.SOON, _sleeping),
     Obstacle.PAUSED: Check(When.SOON, _paused),
     Obstacle.OFF: Check(When.SOON, _off),
+    Obstacle.ORIGINAL_RUNS: Check(When.NOW, _original_runs),
     Obstacle.PASSTHROUGH_IN_USE: Check(When.NOW, _passthrough_in_use),
     Obstacle.MAINTENANCE: Check(When.NOW, _maintenance),
     Obstacle.DRAIN: Check(When.NOW, _drain),

@@ -153,6 +153,7 @@ export const INSTANCES = {
 
   "instance recreate requested": ({ name, not_restored: lacking = [] }) =>
     `A recreate was requested${phrase(" from snapshot ")(name)}${phrase(". Not restored: ")(lacking.join("; "))}`,
+  "instance replaced": ({ name }) => `An import replaced the guest${phrase(" with instance ")(name)}`,
   "instance fork requested": () => "A fork of the instance was requested",
   "instance forked": ({ node }) => `The instance started${on(node)} as a fork of another one`,
   "fork takes the disks of its source": () => "The fork got the disks that its source has now",

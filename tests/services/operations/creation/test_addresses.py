@@ -286,7 +286,7 @@ def test_one_of_six_racers_on_six_nodes_gets_the_address(maria, mariadb_ledger_u
         node(maria, ctx, f"n{number}")
         created(ctx, external=True, placement={"node": f"n{number}"})
     if not is_locked:
-        monkeypatch.setattr(addresses, "reserve", lambda conn, _uuid, named: addresses.require_free(conn, named))
+        monkeypatch.setattr(addresses, "reserve", lambda conn, _uuid, named, *_: addresses.require_free(conn, named))
 
     def race(racers, host):
         def racer(own, number):

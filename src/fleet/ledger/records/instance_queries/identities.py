@@ -25,10 +25,10 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import NewInstance
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, Origin
 from fleet.names import qualified
 
-_COLUMNS = f"SELECT i.uuid, i.namespace, i.name, i.state, {is_gone('i.uuid')} AS is_gone FROM instances i"
+_COLUMNS = f"SELECT i.uuid, i.namespace, i.name, i.state, i.origin, {is_gone('i.uuid')} AS is_gone FROM instances i"
 BEARERS = Sql(f"{_COLUMNS} WHERE i.uuid = :identity UNION ALL {_COLUMNS} WHERE i.identity_uuid = :identity")
 IDENTITIES = Sql("SELECT uuid, identity_uuid FROM instances WHERE uuid IN :uuids AND identity_uuid IS NOT NULL")
 LIVING = Sql("""
@@ -59,7 +59,8 @@ def require_free(source: Source, identity_uuid: str, last_uuid: str | None = Non
     for row in bearers:
         if not row["is_gone"]:
             instance = f"{qualified(row['namespace'], row['name'])} ({row['uuid']})"
-            raise Conflict(_problem(instance, row["state"]), state="original_exists", instance_uuid=row["uuid"])
+            problem = _problem(instance, row["state"], row["origin"])
+            raise Conflict(problem, state="original_exists", instance_uuid=row["uuid"])
     known = {identity_uuid, last_uuid, *(row["uuid"] for row in bearers)}
     strays = old_copies.reported(source) & known
     if strays:
@@ -103,7 +104,7 @@ def replaced_by(source: Source, domain: Domain) -> list[str]:
     return [row["uuid"] for row in bearers if row["state"] != InstanceState.DELETED]
 
 
-def _problem(instance: str, state: str) -> str:
+def _problem(instance: str, state: str, origin: str) -> str:
     if state == InstanceState.DELETED:
         return (
             f"instance {instance} is deleted, but its guest may still run: its node has not removed the domain. "
@@ -111,6 +112,8 @@ def _problem(instance: str, state: str) -> str:
         )
     if state == InstanceState.DELETING:
         return f"instance {instance} is still being deleted; try again when that has ended"
+    if origin == Origin.ADOPTED:
+        return f"the guest came from the adopted instance {instance}; delete that first, which keeps its disks"
     if state == InstanceState.ERROR:  # it accepts no restore
         return f"the guest still exists, as instance {instance} in state error; retry its operation, or delete it first"
     if state == InstanceState.LOST:

@@ -31,8 +31,8 @@ def holder(source: Source, namespace: str, name: str, besides: str | None = None
     return uuid
 
 
-def require_free(source: Source, namespace: str, name: str) -> None:
-    uuid = holder(source, namespace, name)
+def require_free(source: Source, namespace: str, name: str, besides: str | None = None) -> None:
+    uuid = holder(source, namespace, name, besides)
     if uuid is not None:
         raise NameTaken(f"namespace {namespace} already has an instance named {name} ({uuid})", instance_uuid=uuid)
 

@@ -4,6 +4,7 @@
 |--------------------------------------------|------------------------------------|---------------------------------|
 | a node has a rival                         | fails                              | fails                           |
 | the guest was deleted and recreated        | fails                              | fails                           |
+| an import has replaced the adopted guest   | fails                              | fails                           |
 | another node has not answered              | waits                              | fails                           |
 | the reconciler has not seen the load yet   | waits                              | fails                           |
 
@@ -13,6 +14,7 @@ the ledger. It therefore holds for the workers of each release, and no silent no
 
 from typing import Final, NamedTuple
 
+from fleet.ledger import takeovers
 from fleet.ledger.backup import loading
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import surveys
@@ -21,7 +23,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.lifecycle import InstanceState, OperationState
+from fleet.model.lifecycle import InstanceState, OperationState, Origin
 from fleet.model.operation import WorkResult
 from fleet.model.waits import WAITS_FOR_SURVEY, DiskWait
 from fleet.services.operations.engine.held_operation import HeldOperation
@@ -38,6 +40,8 @@ class Objection(NamedTuple):
 def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
     if loading.read(db).was_loaded:
         return Objection(NOT_ASKED, is_final=False)
+    if replaced := takeovers.why_replaced(db, instance):
+        return Objection(replaced, is_final=True)
     lacks_guest = instance.state in {InstanceState.LOST, InstanceState.ERROR}
     if lacks_guest and (successor := identities.successor(db, instance.uuid)):
         problem = f"the guest was recreated as instance {successor}, and must not run twice"
@@ -47,7 +51,8 @@ def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
     unfinished = surveys.unfinished(db)
     others = [node for node in unfinished if node.node_id != instance.node_id]
     # A rival on its own node is its successor, or else its own domain, which a rebuild has just recorded there.
-    for node in unfinished if lacks_guest else others:
+    may_have_successor = lacks_guest or instance.origin is Origin.ADOPTED
+    for node in unfinished if may_have_successor else others:
         if instance.uuid in node.rivals:
             problem = f"node {node.name} has a newer copy of the guest than the ledger knows, as after a restore"
             remedy = "the admin can record that with `fleet ctl rebuild-ledger`, or evacuate that node if it is dead"

@@ -110,7 +110,7 @@ def update_instance(
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
         ctx.fault("api_after_update_commit_before_wake")
-        _wake_worker(ctx, result.after)
+        wake_worker(ctx, result.after)
     return Updated(result.after, result.changed, warnings)
 
 
@@ -179,7 +179,7 @@ def _as_documents(result: UpdateResult) -> list[dict[str, str]]:
     return own + others
 
 
-def _wake_worker(ctx: Context, instance: InstanceView) -> None:
+def wake_worker(ctx: Context, instance: InstanceView) -> None:
     """Nothing repeats a lost wake-up. The worker also finds the new revision by itself, only later."""
     node = node_registry.get(ctx.database, instance.node) if instance.node and not instance.external else None
     if node is None or node.backend in WITHOUT_DRIVER:

@@ -15,7 +15,7 @@ def require_free(db: Database, request: InstanceRequest) -> None:
     """Raise AddressTaken. The create's transaction checks again, but a full fleet would refuse before that."""
     if request.fixed_addresses:
         address_list.complete(db)
-        addresses.require_free(db, addresses.named_by(request))
+        addresses.require_free(db, addresses.named_by(request), request.identity.uuid if request.identity else None)
 
 
 def awaits_first_report(instance: InstanceView) -> bool:

@@ -26,7 +26,7 @@ from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, Restart
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
-from fleet.model.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
+from fleet.model.power_events import OOM_KILLED, PAUSED, START_REQUESTED, STARTED_ON_NODE, STOPPED_BY
 from fleet.model.request import is_name
 from fleet.model.rescue import Rescue
 from fleet.model.storage_pools import resource_name
@@ -164,7 +164,7 @@ def report_state(
     elif cause in _START_CAUSES:
         start = restart.start_after_failure(scope.ctx, instance)
         payload = {"operation": start.uuid, "force": False, "cause": _START_CAUSES[cause]}
-        event = Event("instance", uuid, "instance start requested", payload)
+        event = Event("instance", uuid, START_REQUESTED, payload)
     else:
         message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED_BY[cause]
         error = message if cause in FAILURES else None
@@ -205,7 +205,7 @@ def report_pause(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, reason
     if reason is None:
         event = Event("instance", uuid, "guest was resumed on its node", {"node": instance.node})
     else:
-        event = Event("instance", uuid, "guest was paused", {"node": instance.node, "reason": str(reason)}, "warning")
+        event = Event("instance", uuid, PAUSED, {"node": instance.node, "reason": str(reason)}, "warning")
     apply(scope.db, [Plan(changes=(change,), events=(event,))])
 
 

@@ -43,6 +43,11 @@ class _DisksAnswer(BaseModel, defer_build=True):
     names: frozenset[str]
 
 
+class DefinitionAnswer(BaseModel, defer_build=True):
+    xml: str = ""
+    host_boot_id: str = ""
+
+
 class _DomainsAnswer(BaseModel, defer_build=True):
     domains: list[Domain]
     has_more: bool = False  # compat(0.1.0): its workers answer with all domains at once
@@ -100,10 +105,21 @@ def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
     return ask_node(ctx, node_id, {"node": node, "adopt": None, "requests": False}, _DomainsAnswer).domains
 
 
-def ask_domain(ctx: NodeAccess, node_id: int, node: str, uuid: str) -> Domain | None:
+def ask_domain(
+    ctx: NodeAccess, node_id: int, node: str, uuid: str, *, adopt: Mapping[str, str] | None = None
+) -> Domain | None:
     """Return one domain with its request. compat(0.3.0): its workers ignore `only`, and list all."""
-    answer = ask_node(ctx, node_id, {"node": node, "adopt": None, "only": uuid}, _DomainsAnswer)
+    answer = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "only": uuid}, _DomainsAnswer)
     return next((domain for domain in answer.domains if domain.uuid == uuid), None)
+
+
+def ask_definition(ctx: NodeAccess, node_id: int, node: str, uuid: str) -> DefinitionAnswer:
+    """compat(0.4.0): its workers ignore `definition`, and list the domain as the other fields say."""
+    question = {"node": node, "definition": uuid, "adopt": None, "only": uuid}
+    answer = ask_node(ctx, node_id, question, DefinitionAnswer)
+    if not answer.xml:
+        raise Conflict(f"the worker of node {node} cannot send the definition of a guest; upgrade it")
+    return answer
 
 
 def ask_whole_domains(
