@@ -48,6 +48,7 @@ def test_missing_firmware_fails_only_arm64(monkeypatch):
 
     assert (on_x86.verdict, on_x86.remedy) == (Verdict.WARNING, "install the package ovmf")
     assert (on_arm.verdict, on_arm.remedy) == (Verdict.FAILED, "install the package qemu-efi-aarch64")
+    assert host_check.check_secure_boot(EMULATING).verdict is Verdict.WARNING
 
 
 @pytest.mark.parametrize(

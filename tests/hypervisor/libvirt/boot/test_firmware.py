@@ -22,6 +22,8 @@ from fleet.hypervisor.libvirt.boot.firmware import (
 from fleet.hypervisor.libvirt.host import Host
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
+from fleet.storage.formats.uefi.variable_store import bare_store
+from tests.support.storage.efi_disks import flash, variable
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="pc-q35-7.2", max_vcpus=8)
 BIOS_GUEST = DomainSpec(uuid="8d1c7b1e-0000-4000-8000-000000000001", name="web", cpus=1, memory_mb=64, disk_gb=1)
@@ -60,6 +62,28 @@ def test_first_usable_firmware_without_secure_boot_is_chosen(tmp_path):
     (tmp_path / "etc/50-hidden.json").touch()
 
     assert find_firmware(HOST, [packaged, tmp_path / "etc", tmp_path / "missing"]).code == plain
+
+
+def test_secure_firmware_needs_smm_and_a_template_with_keys(tmp_path):
+    all_features = ("secure-boot", "enrolled-keys", "requires-smm")
+    describe(tmp_path, "10-plain")
+    describe(tmp_path, "20-not-enrolled", "secure-boot", "requires-smm")
+    describe(tmp_path, "30-without-smm", "secure-boot", "enrolled-keys")
+    for template in tmp_path.glob("*.vars"):
+        template.write_bytes(flash(variable("PK")))
+    enrolled = describe(tmp_path, "40-enrolled", *all_features)
+    assert find_firmware(HOST, [tmp_path], secure=True) is None
+
+    enrolled.with_suffix(".vars").write_bytes(flash(variable("PK")))
+
+    assert find_firmware(HOST, [tmp_path], secure=True).code == enrolled
+
+
+def test_imported_variables_that_do_not_fit_are_refused(tmp_path):
+    describe(tmp_path, "plain").with_suffix(".vars").write_bytes(flash())
+    write_variables(tmp_path, bare_store([variable("Large", bytes(5000))]))
+    with pytest.raises(HypervisorError, match="do not fit this node's firmware: they need 5072 bytes"):
+        prepare_uefi(tmp_path, UEFI_GUEST, HOST, [tmp_path])
 
 
 def test_only_a_uefi_guest_needs_firmware(tmp_path):
