@@ -81,7 +81,7 @@ class Fat:
     def _next(self, cluster: int) -> int:
         offset, shift = divmod(cluster * self._link_bits, 8)
         link = int.from_bytes(self._read(self._table_at + offset, 4), "little") >> shift
-        return link % 2 ** min(self._link_bits, 28)  # FAT32 reserves its upper four bits
+        return link % (1 << min(self._link_bits, 28))  # FAT32 reserves its upper four bits
 
     def _entries(self, content: bytes) -> dict[str, Entry]:
         entries: dict[str, Entry] = {}
