@@ -90,13 +90,14 @@ class Digest:
     name: str
     algorithm: str  # as hashlib names it
     value: str  # hexadecimal, in lower case
-    span: Span
+    spans: tuple[Span, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceGuest:
     format: Literal["vmx", "ovf", "proxmox", "libvirt"]
     name: str
+    uuid: str = ""  # of a libvirt domain
     cpus: int
     memory_mb: int
     os: System | None = None  # None: the description does not say

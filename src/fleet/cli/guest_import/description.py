@@ -1,0 +1,101 @@
+"""What all descriptions of guests share: their size limit, their encodings, and the forms of their values."""
+
+import codecs
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from fleet.cli.guest_import.source_guest import BadGuest, Span, System
+from fleet.model.input_errors import shown
+from fleet.model.units import MIB
+
+BYTES_MAX: Final = 16 * MIB
+DEVICES_MAX: Final = 256  # of one kind
+
+_BYTE_ORDER_MARKS: Final = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_DECLARED_ENCODING: Final = re.compile(rb"""encoding[ \t]{0,9}=[ \t]{0,9}["']?([\w-]{1,40})""", re.IGNORECASE)
+# Python has further codecs, some of which need quadratic time.
+_CHARACTER_SET: Final = re.compile(r"cp\d+|iso8859.*|shift_jis.*|euc_.*|gb.*|big5.*|koi8.*|mac-.*|tis-620")
+_WINDOWS: Final = re.compile(r"\bwin|longhorn|microsoft")
+_LINUX: Final = re.compile(
+    r"linux|ubuntu|debian|rhel|red ?hat|cent ?os|suse|sles|fedora|oracle(?!.?solaris)|photon|coreos|rhcos|flatcar"
+    r"|gentoo|mandr|rocky|alma|asianux|amazon"
+)
+
+
+def read_bytes(span: Span, name: str) -> bytes:
+    if span.size_bytes > BYTES_MAX:
+        raise BadGuest(f"{name} has more than {BYTES_MAX // MIB} MiB, so it is not the description of a guest")
+    with span.path.open("rb") as file:
+        file.seek(span.offset)
+        return file.read(span.size_bytes)
+
+
+def decode(content: bytes) -> str:
+    """An editor that saves a file as UTF-8 leaves its declaration as it was, so UTF-8 comes first."""
+    for mark, encoding in _BYTE_ORDER_MARKS:
+        if content.startswith(mark):
+            return content.decode(encoding, errors="replace")
+    if content[1:4:2] == b"\0\0":
+        return content.decode("utf-16-le", errors="replace")
+    if content[0:3:2] == b"\0\0":
+        return content.decode("utf-16-be", errors="replace")
+    with suppress(UnicodeError):
+        return content.decode("utf-8-sig")
+    declared = _DECLARED_ENCODING.search(content)
+    if declared:
+        with suppress(LookupError):
+            codec = codecs.lookup(declared[1].decode().lower().replace("windows-31j", "cp932"))
+            if _CHARACTER_SET.fullmatch(codec.name):
+                return content.decode(codec.name, errors="replace")
+    return content.decode("cp1252", errors="replace")
+
+
+def numbered_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each line that is neither empty nor a comment. `splitlines` would also break within a value."""
+    for number, padded in enumerate(re.split(r"\r\n|\r|\n", text), start=1):
+        line = padded.strip().strip("\0\x1a\ufeff")
+        if line and not line.startswith("#"):
+            yield number, line
+
+
+def whole_number(text: str, setting: str, *, minimum: int = 1) -> int:
+    digits = text.strip()
+    if not re.fullmatch(r"[0-9]{1,19}", digits) or int(digits) < minimum:
+        raise BadGuest(f"{setting} must be a whole number of at least {minimum}, not {shown(text)}")
+    return int(digits)
+
+
+def mac_address(text: str, setting: str) -> str | None:
+    """Return None if the hypervisor has not chosen an address yet."""
+    digits = re.sub(r"[:\-\s]", "", text).lower()
+    if not digits.strip("0"):
+        return None
+    if not re.fullmatch(r"[0-9a-f]{12}", digits):
+        raise BadGuest(f"{setting} must be a MAC address, not {shown(text)}")
+    return bytes.fromhex(digits).hex(":")
+
+
+def is_true(text: str) -> bool:
+    return text.strip().lower() in {"true", "yes", "on", "1"}
+
+
+def system_named(name: str) -> System | None:
+    """Read names such as windows2019srv-64, rhel7_64Guest, Ubuntu_64 and "Microsoft Windows 11"."""
+    lowered = name.strip().lower()
+    if not lowered:
+        return None
+    if _LINUX.search(lowered):
+        return "linux"
+    return "windows" if _WINDOWS.search(lowered) else "other"
+
+
+def require_few(count: int, devices: str) -> None:
+    if count > DEVICES_MAX:
+        raise BadGuest(f"it lists {count} {devices}; an import reads at most {DEVICES_MAX}")

@@ -1,0 +1,180 @@
+"""Reads the XML of a libvirt domain."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+from xml.etree.ElementTree import Element
+
+from fleet.cli.guest_import import description, safe_xml
+from fleet.cli.guest_import.description import whole_number
+from fleet.cli.guest_import.own_folder import quoted
+from fleet.cli.guest_import.safe_xml import attribute_of, text_of
+from fleet.cli.guest_import.source_guest import (
+    BadGuest,
+    DiskData,
+    DiskFile,
+    GuestCard,
+    GuestDisk,
+    SourceFirmware,
+    SourceGuest,
+    System,
+    Unavailable,
+)
+from fleet.model.input_errors import shown
+from fleet.model.units import MIB
+
+_UNIT: Final = re.compile(r"(?:b|bytes?)|([kmgt])(b|ib)?")
+_KEYED_VARIABLES: Final = re.compile(r"\.ms\.|-ms-|secboot|snakeoil")
+_DEVICES: Final = {
+    "filesystem": "a folder of the host",
+    "hostdev": "a device of the host",
+    "parallel": "a parallel port",
+    "redirdev": "a USB device of the viewer",
+    "shmem": "memory that it shares with the host",
+    "smartcard": "a smart card",
+    "sound": "a sound card",
+    "vsock": "a socket to the host",
+    "watchdog": "a watchdog",
+}
+_SETTINGS: Final = {
+    "uuid": "the SMBIOS UUID",
+    "description": "the notes",
+    "cpu/model": "the CPU model",
+    "cpu/numa": "its NUMA layout",
+    "cputune": "the choice and the limits of host CPUs",
+    "numatune": "the choice of the host's NUMA cells",
+    "memtune": "memory limits",
+    "blkiotune": "disk weights",
+    "memoryBacking": "the kind of its memory, such as huge pages",
+    "launchSecurity": "encrypted memory",
+    "os/kernel": "a kernel of the host; the disk needs its own loader",
+    "commandline": "arguments for QEMU",
+    "devices/disk/iotune": "the rate limits of its disks",
+    "devices/disk/serial": "the serial numbers of its disks, so their names in /dev/disk/by-id change",
+    "devices/disk/shareable": "sharing a disk with other guests; the instance gets its own copy",
+    "devices/interface/bandwidth": "the rate limits of its cards",
+    "devices/interface/filterref": "the filters of its cards",
+    "devices/interface/vlan[@trunk='yes']": "the VLAN trunks of its cards",
+}
+
+
+def read_domain(xml: str) -> SourceGuest:
+    """The disks are where the XML says. `read_guest` confines those of a stranger's file."""
+    domain = safe_xml.parse(xml)
+    if domain.tag != "domain":
+        raise BadGuest(f"its XML begins with {shown(domain.tag)}, so it is neither an OVF nor a libvirt domain")
+    if domain.get("type") == "lxc" or text_of(domain, "os/type") == "exe":
+        raise BadGuest("it describes a container, which has no kernel of its own; fleet runs only virtual machines")
+    disks = [disk for disk in domain.iterfind("devices/disk") if disk.get("device", "disk") in {"disk", "lun"}]
+    cards = domain.findall("devices/interface")
+    description.require_few(len(disks), "disks")
+    description.require_few(len(cards), "network cards")
+    disks.sort(key=_boot_rank)
+    has_virtio_scsi = attribute_of(domain, "devices/controller[@type='scsi']", "model").startswith("virtio")
+    cpus = attribute_of(domain, "vcpu", "current") or text_of(domain, "vcpu") or "1"
+    return SourceGuest(
+        format="libvirt",
+        name=text_of(domain, "name"),
+        uuid=text_of(domain, "uuid"),
+        cpus=whole_number(cpus, "vcpu"),
+        memory_mb=_memory_mb(domain),
+        os=_system(domain),
+        firmware=_firmware(domain),
+        has_tpm=domain.find("devices/tpm") is not None,
+        clock=_clock(domain),
+        serial=text_of(domain, "sysinfo/system/entry[@name='serial']"),
+        arch=attribute_of(domain, "os/type", "arch").replace("i686", "x86_64") or "x86_64",
+        disks=tuple(_disk(disk, has_virtio_scsi=has_virtio_scsi) for disk in disks),
+        cards=tuple(_card(card, f"net{index}") for index, card in enumerate(cards)),
+        variables=_variables(domain),
+        dropped=tuple(_dropped(domain)),
+        signs_of_running=() if domain.get("id", "-1") == "-1" else ("its XML has the id of a running domain",),
+    )
+
+
+def _memory_mb(domain: Element) -> int:
+    unit = attribute_of(domain, "memory", "unit") or "KiB"
+    match = _UNIT.fullmatch(unit.lower())
+    if match is None:
+        raise BadGuest(f"the unit {shown(unit)} of the memory is unknown")
+    base = 1000 if match[2] == "b" else 1024
+    unit_bytes: int = base ** (None, "k", "m", "g", "t").index(match[1])
+    return -(-whole_number(text_of(domain, "memory"), "memory") * unit_bytes // MIB)
+
+
+def _system(domain: Element) -> System | None:
+    """virt-install records a URL such as http://microsoft.com/win/11."""
+    named = description.system_named(attribute_of(domain, "metadata/libosinfo/os", "id"))
+    return named or ("windows" if domain.find("features/hyperv") is not None else None)
+
+
+def _firmware(domain: Element) -> SourceFirmware:
+    """A secure loader enforces nothing unless its variables hold keys."""
+    is_uefi = attribute_of(domain, "os", "firmware") == "efi" or attribute_of(domain, "os/loader", "type") == "pflash"
+    if not is_uefi:
+        return "bios"
+    enrolled = attribute_of(domain, "os/firmware/feature[@name='enrolled-keys']", "enabled")
+    has_keyed_template = _KEYED_VARIABLES.search(attribute_of(domain, "os/nvram", "template")) is not None
+    has_keyed_loader = ".ms." in text_of(domain, "os/loader")
+    return "secure" if enrolled == "yes" or has_keyed_template or has_keyed_loader else "uefi"
+
+
+def _variables(domain: Element) -> DiskData | None:
+    path = text_of(domain, "os/nvram") or attribute_of(domain, "os/nvram/source", "file")
+    return DiskFile(Path(path), attribute_of(domain, "os/nvram", "format") or "raw") if path else None
+
+
+def _clock(domain: Element) -> str:
+    offset = attribute_of(domain, "clock", "offset")
+    if offset == "timezone":
+        return attribute_of(domain, "clock", "timezone") or "localtime"
+    return "localtime" if "localtime" in {offset, attribute_of(domain, "clock", "basis")} else "utc"
+
+
+def _boot_rank(disk: Element) -> tuple[bool, int]:
+    """libvirt lists the other disks in the order in which it boots them."""
+    order = attribute_of(disk, "boot", "order")
+    return not order, whole_number(order or "1", "a boot order")
+
+
+def _disk(disk: Element, *, has_virtio_scsi: bool) -> GuestDisk:
+    key = attribute_of(disk, "target", "dev")
+    if disk.find(".//encryption") is not None:
+        raise BadGuest(f"the disk {shown(key)} is encrypted; decrypt it with `qemu-img convert` first")
+    bus = attribute_of(disk, "target", "bus") or {"vd": "virtio", "hd": "ide", "sd": "scsi"}.get(key[:2], "")
+    path = attribute_of(disk, "source", "file") or attribute_of(disk, "source", "dev")
+    reference = path or attribute_of(disk, "source", "name") or attribute_of(disk, "source", "volume")
+    data: DiskData = Unavailable(f"{quoted(reference)} is neither a file nor a block device")
+    if path:
+        data = DiskFile(Path(path), attribute_of(disk, "driver", "type") or "raw")  # libvirt never probes
+    return GuestDisk(
+        key=key, bus="virtio-scsi" if bus == "scsi" and has_virtio_scsi else bus, reference=reference, data=data
+    )
+
+
+def _card(card: Element, key: str) -> GuestCard:
+    sources = (attribute_of(card, "source", name) for name in ("network", "bridge", "dev"))
+    tag = attribute_of(card, "vlan/tag", "id")
+    model = attribute_of(card, "model", "type").lower()
+    return GuestCard(
+        key=key,
+        model="virtio" if model.startswith("virtio") else model,
+        mac=description.mac_address(attribute_of(card, "mac", "address"), f"the address of {key}"),
+        network=next(filter(None, sources), card.get("type") or "none"),
+        vlan=whole_number(tag, f"the VLAN of {key}", minimum=0) if tag else None,
+        is_connected=attribute_of(card, "link", "state") != "down",
+    )
+
+
+def _dropped(domain: Element) -> Iterator[str]:
+    for tag, meaning in _DEVICES.items():
+        if domain.find(f"devices/{tag}") is not None:
+            yield f"{tag}: {meaning}"
+    for disk in domain.iterfind("devices/disk"):
+        name = attribute_of(disk, "source", "file") or attribute_of(disk, "source", "dev")
+        if disk.get("device") in {"cdrom", "floppy"} and name:
+            yield f"{shown(attribute_of(disk, 'target', 'dev'))[1:-1]}: the disc {quoted(name)}"
+    for path, meaning in _SETTINGS.items():
+        if domain.find(path) is not None:
+            yield f"{path.rpartition('/')[2].partition('[')[0]}: {meaning}"

@@ -1,0 +1,163 @@
+"""The entry to all readers. The content of a file tells its format, since people rename files."""
+
+import re
+import stat
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final
+
+from fleet.cli.guest_import import description, libvirt_domain, manifest, ovf, proxmox, safe_xml, vmx
+from fleet.cli.guest_import.ova import Archive
+from fleet.cli.guest_import.own_folder import OwnFolder, Package
+from fleet.cli.guest_import.packed import GZIP_MAGIC
+from fleet.cli.guest_import.proxmox_host import ProxmoxHost
+from fleet.cli.guest_import.source_guest import (
+    BadGuest,
+    BlankDisk,
+    DiskData,
+    DiskFile,
+    PackedFile,
+    SourceGuest,
+    Span,
+    Unavailable,
+)
+from fleet.client.errors import reason
+from fleet.model.input_errors import shown
+
+PHRASES_MAX: Final = 100
+_TAR_MAGIC_OFFSET: Final = 257
+_UNPACK: Final = "unpack it, and give the .ova, .ovf or .vmx file that is in it"
+_A_DISK: Final = "a disk; give its guest's description, or import the disk with `fleet snapshot import`"
+_OTHER_FILES: Final = {
+    GZIP_MAGIC: f"compressed (gz); {_UNPACK}",
+    b"\xfd7zXZ\0": f"compressed (xz); {_UNPACK}",
+    b"BZh": f"compressed (bz2); {_UNPACK}",
+    b"\x28\xb5\x2f\xfd": f"compressed (zstd); {_UNPACK}",
+    b"PK\x03\x04": f"compressed (zip); {_UNPACK}",
+    b"7z\xbc\xaf\x27\x1c": f"compressed (7z); {_UNPACK}",
+    b"VMA\0": "a Proxmox backup; unpack it with `vma extract`, and give its qemu-server.conf",
+    b"QFI\xfb": _A_DISK,
+    b"KDMV": _A_DISK,
+    b"vhdxfile": _A_DISK,
+    b"# Disk DescriptorFile": _A_DISK,
+}
+_VMX_LINE: Final = re.compile(r"[\w.:]{1,200}[ \t]*=")
+_PROXMOX_LINE: Final = re.compile(r"[\w.-]{1,200}[ \t]*:(?![0-9]+\.)")  # but not scsi0:0.present
+
+
+def read_guest(path: Path, disk_files: Mapping[str, Path] = MappingProxyType({})) -> SourceGuest:
+    """Read a .vmx, .ovf, .ova, Proxmox .conf or libvirt XML. `disk_files` replaces the data of disks, by key."""
+    try:
+        guest = _with_disk_files(_read(path, disk_files), disk_files)
+    except BadGuest as error:
+        raise BadGuest(f"{path}: {error}") from None
+    except OSError as error:
+        raise BadGuest(f"{error.filename or path} cannot be read: {reason(error)}") from None
+    return replace(guest, dropped=_limited(guest.dropped), signs_of_running=_limited(guest.signs_of_running))
+
+
+def _read(path: Path, disk_files: Mapping[str, Path]) -> SourceGuest:
+    status = path.stat()
+    if not stat.S_ISREG(status.st_mode):
+        raise BadGuest("it is not a regular file; give the guest's .vmx, .ovf, .ova or .conf file")
+    with path.open("rb") as file:
+        head = file.read(512)
+    if head.startswith(b"ustar", _TAR_MAGIC_OFFSET) and b"\0" in head:
+        return _read_archive(path)
+    for magic, kind in _OTHER_FILES.items():
+        if head.startswith(magic):
+            raise BadGuest(f"it is {kind}")
+    if path.suffix.lower() == ".ova" and b"\0" in head:  # the oldest form of tar has no magic
+        return _read_archive(path)
+    span = Span(path.resolve(), 0, status.st_size)
+    text = description.decode(description.read_bytes(span, "it"))
+    _, first_line = next(description.numbered_lines(text), (0, ""))
+    if not first_line:
+        raise BadGuest("it is empty")
+    if first_line.startswith("<"):
+        return _read_xml(text, span, path)
+    if _PROXMOX_LINE.match(first_line):
+        return proxmox.read_conf(text, path, disk_files, ProxmoxHost())
+    if _VMX_LINE.match(first_line) or path.suffix.lower() == ".vmx":
+        return vmx.read_vmx(text, path)
+    raise BadGuest(f"it is not a .vmx, .ovf, .ova or Proxmox .conf file: it begins with {shown(first_line)}")
+
+
+def _read_archive(path: Path) -> SourceGuest:
+    archive = Archive(path)
+    span = archive.find(archive.description_name)
+    if isinstance(span, Unavailable):
+        raise BadGuest(span.problem)
+    root = safe_xml.parse(description.decode(description.read_bytes(span, "its .ovf file")))
+    guest = ovf.read_ovf(root, archive, archive.description_name)
+    return _with_digests(guest, archive, archive.description_name, span)
+
+
+def _read_xml(text: str, span: Span, path: Path) -> SourceGuest:
+    folder = OwnFolder(path)
+    root = safe_xml.parse(text)
+    if root.tag == "Envelope":
+        return _with_digests(ovf.read_ovf(root, folder, path.name), folder, path.name, span)
+    if root.tag == "VirtualBox":
+        raise BadGuest("it is VirtualBox's own file; export the guest with `VBoxManage export`, and give the .ova")
+
+    def confined(data: DiskData) -> DiskData:
+        return folder.disk_file(str(data.path), data.format) if isinstance(data, DiskFile) else data
+
+    guest = libvirt_domain.read_domain(text)
+    disks = tuple(replace(disk, data=confined(disk.data)) for disk in guest.disks)
+    return replace(guest, disks=disks, variables=guest.variables and confined(guest.variables))
+
+
+def _with_digests(guest: SourceGuest, package: Package, name: str, own_span: Span) -> SourceGuest:
+    """The description's digest is checked at once. The others take as long as reading the disks."""
+    digests = manifest.read_digests(package, name)
+    for digest in digests:
+        if digest.spans == (own_span,):
+            manifest.verify(digest)
+    return replace(guest, digests=tuple(digest for digest in digests if digest.spans != (own_span,)))
+
+
+def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> SourceGuest:
+    if not guest.disks:
+        raise BadGuest("the guest has no disk, so there is nothing to import")
+    keys = [disk.key for disk in guest.disks]
+    if guest.variables is not None:
+        keys.append(proxmox.VARIABLES_KEY)
+    for key in disk_files:
+        if key not in keys:
+            raise BadGuest(f"--disk-file names {shown(key)}, but the guest's disks are {', '.join(map(shown, keys))}")
+    if isinstance(guest.disks[0].data, BlankDisk) and keys[0] not in disk_files:
+        raise BadGuest("its first disk is empty, so the guest installs itself from a disc; use `create --cdrom`")
+
+    def chosen(key: str, data: DiskData) -> DiskData:
+        if key in disk_files:
+            # A raw disk may begin with any header. A copy under another suffix may have been converted.
+            return DiskFile(disk_files[key], "raw" if disk_files[key].suffix.lower() == ".raw" else None)
+        if isinstance(data, Unavailable):
+            return Unavailable(f"{key}: {data.problem}; --disk-file {key}=PATH names its file")
+        return data
+
+    replaced = [disk.data for disk in guest.disks if disk.key in disk_files]
+    unread_spans = {span for data in replaced if isinstance(data, PackedFile) for span in data.spans}
+    unread_paths = {data.path for data in replaced if isinstance(data, DiskFile)}
+    unread_paths -= {file.resolve() for file in disk_files.values()}
+    return replace(
+        guest,
+        disks=tuple(replace(disk, data=chosen(disk.key, disk.data)) for disk in guest.disks),
+        variables=guest.variables and chosen(proxmox.VARIABLES_KEY, guest.variables),
+        digests=tuple(
+            digest
+            for digest in guest.digests
+            if digest.spans[0] not in unread_spans and digest.spans[0].path not in unread_paths
+        ),
+    )
+
+
+def _limited(phrases: tuple[str, ...]) -> tuple[str, ...]:
+    distinct = tuple(dict.fromkeys(phrases))
+    if len(distinct) <= PHRASES_MAX:
+        return distinct
+    return (*distinct[:PHRASES_MAX], f"and {len(distinct) - PHRASES_MAX} more")
