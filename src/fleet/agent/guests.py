@@ -277,7 +277,9 @@ class GuestWatcher:
 
 def _lacks_only_newer_facts(stored: Mapping[str, Any], reported: Mapping[str, Any]) -> bool:
     """compat(0.4.0): an earlier API drops what it does not know, and would get a call for each guest at each poll."""
-    newer_facts = {name: reported[name] for name in (SEED_OFFSET, "io_thread", "networks") if name in reported}
+    newer_facts = {
+        name: reported[name] for name in (SEED_OFFSET, "io_thread", "networks", "virtual_hardware") if name in reported
+    }
     lacking = set(reported.get("features", ())).symmetric_difference(stored.get("features", ()))
     if not lacking <= {Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID}:
         return False

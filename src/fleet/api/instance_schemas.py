@@ -122,6 +122,9 @@ class InstanceAnswer(ResponseModel):
     image: str
     cdroms: list[str] = source("request.cdroms", [], 'Its discs by drive, up to the last one; "" is an empty drive')
     virtual_hardware: VirtualHardwareAnswer = Field(description="A change reaches the guest at its next start")
+    pending_hardware: dict[str, str | bool] = Field(
+        description="The values of `virtual_hardware` that await that start"
+    )
     snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
     snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")

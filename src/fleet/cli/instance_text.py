@@ -14,16 +14,27 @@ from fleet.cli.output import warn
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
-from fleet.cli.virtual_hardware import describe_devices, describe_discs
+from fleet.cli.virtual_hardware import describe_devices, describe_discs, describe_pending_devices
 from fleet.client import ApiError
 from fleet.model.labels import selector_text
 from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
+_PART_OF_THE_STATE: Final = {"pause_reason", "panicked", "node_missing", "offline_pools", "offline_networks"}
+_ONLY_IF_SET: Final = {
+    "unconfirmed_disks",
+    "disk_move",
+    "rescue",
+    "pending_hardware",
+    "disk_iops",
+    "disk_rate_mb",
+    "network_rate_mb",
+}
 _DESCRIPTIONS: Final[Mapping[str, Callable[[Any], str]]] = {
     "cdroms": describe_discs,
     "fixed_addresses": describe_fixed,
+    "pending_hardware": describe_pending_devices,
     "virtual_hardware": describe_devices,
 }
 
@@ -34,10 +45,7 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     shown: dict[str, Any] = {}
     for name, value in instance.items():
-        if name in {"pause_reason", "panicked", "node_missing", "offline_pools", "offline_networks"} or (
-            name in {"unconfirmed_disks", "disk_move", "rescue", "disk_iops", "disk_rate_mb", "network_rate_mb"}
-            and not value
-        ):
+        if name in _PART_OF_THE_STATE or (name in _ONLY_IF_SET and not value):
             continue
         if name == "state":
             shown[name] = describe_state(instance)

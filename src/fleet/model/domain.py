@@ -7,11 +7,13 @@ from typing import Any, Self
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_files, with_root
-from fleet.model.features import Feature
+from fleet.model.features import DEVICE_FEATURES, Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.present_hardware import as_fact
 from fleet.model.rescue import Rescue
 from fleet.model.stored_request import StoredRequest
+from fleet.model.virtual_hardware import VirtualHardware
 
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
 GUESTS_LISTED_MAX = 100
@@ -116,6 +118,7 @@ class Domain(HasRecord):
     macs: tuple[str, ...] = field(default=(), compare=False)
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     has_uefi: bool = field(default=False, compare=False)
+    present_hardware: Mapping[str, Any] = field(default_factory=dict, compare=False)  # see `model/present_hardware.py`
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
     has_new_machine_id: bool = field(default=False, compare=False)  # its seed replaces the id of its original
     rescue: Rescue | None = field(default=None, compare=False)  # the one whose system it runs
@@ -178,6 +181,9 @@ class Domain(HasRecord):
             Feature.SNAPSHOTS: self.own_disk,
             Feature.DATA_DISKS: bool(self.data_disks),
         }
+        if self.present_hardware:
+            of_devices = VirtualHardware(**as_fact(self.present_hardware)).features
+            is_needed |= {feature: feature in of_devices for feature in DEVICE_FEATURES}
         return tuple(feature.value for feature in is_needed if is_needed[feature])
 
     @classmethod

@@ -50,6 +50,18 @@ class Feature(StrEnum):
     TPM = "tpm"  # has swtpm, and takes the state of a guest's TPM along
 
 
+DEVICE_FEATURES: Final = (
+    Feature.GUEST_OS,
+    Feature.SATA,
+    Feature.E1000E,
+    Feature.VMXNET3,
+    Feature.CLOCK,
+    Feature.SERIAL,
+    Feature.SECURE_BOOT,
+    Feature.TPM,
+)
+"""A migration needs those of the present domain too. A new domain needs only those of the instance's record."""
+
 # For the other features, an upgrade of the worker is enough.
 _OF_THE_HOST: Final[dict[str, str]] = {
     Feature.UEFI: "the UEFI firmware (package ovmf)",

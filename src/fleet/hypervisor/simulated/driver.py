@@ -87,6 +87,7 @@ class SimulatedHypervisor(Hypervisor):
             protected=spec.protected,
             user_data_sha256=spec.user_data_sha256,
             disk_ids=spec.disk_ids,
+            present_hardware=spec.virtual_hardware.stored(),
         )
         with self._call("create") as state:
             if spec.uuid not in state.domains:
@@ -188,7 +189,8 @@ class SimulatedHypervisor(Hypervisor):
         state = read_state(self.path)
         if uuid not in state.domains:
             return GuestInfo()
-        return GuestInfo(features=replace(state.get(uuid), own_disk=uuid in state.own_disks).features)
+        domain = replace(state.get(uuid), own_disk=uuid in state.own_disks)
+        return GuestInfo(features=domain.features, virtual_hardware=domain.present_hardware)
 
     def activity(self) -> Mapping[str, Activity]:
         """Simulated guests do no work."""
@@ -232,21 +234,25 @@ class SimulatedHypervisor(Hypervisor):
         self.start(uuid, progress)
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
-        """A simulated guest has no tablet."""
-        if not spec.virtual_hardware.drives and spec.uuid not in read_state(self.path).discs:
+        wanted = spec.virtual_hardware.stored()
+        seen = read_state(self.path).domains.get(spec.uuid)
+        if not wanted and (seen is None or not seen.present_hardware):
             return True
         with self._locked() as state:
             domain = state.get(spec.uuid)
             if not domain.state.holds_capacity and domain.stopped_by != StopCause.SAVED:
-                state.put_discs(spec)
-            return spec.virtual_hardware.drives == (spec.uuid in state.discs)
+                state.put_hardware(spec)
+            return state.get(spec.uuid).present_hardware == wanted
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         with self._call("change_disc") as state:
             state.require_awake(spec.uuid)
-            if state.get(spec.uuid).state.holds_capacity and spec.uuid not in state.discs:
+            if not state.get(spec.uuid).state.holds_capacity:
+                state.put_hardware(spec)
+            elif spec.uuid in state.discs:
+                state.put_discs(spec)
+            else:
                 return False
-            state.put_discs(spec)
         return True
 
     def assign(self, spec: DomainSpec) -> None:

@@ -85,6 +85,10 @@ class SimulatedState:
         if spec.virtual_hardware.drives:
             self.discs[spec.uuid] = without_empty_end([disc.name if disc else "" for disc in spec.discs])
 
+    def put_hardware(self, spec: DomainSpec) -> None:
+        self.domains[spec.uuid] = replace(self.get(spec.uuid), present_hardware=spec.virtual_hardware.stored())
+        self.put_discs(spec)
+
     def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:
         self.data_files.setdefault(uuid, {}).update({disk.name: disk for disk in disks if disk.name != ROOT})
 
@@ -126,6 +130,11 @@ def write_state(path: Path, state: SimulatedState) -> None:
     content["root_pools"] = {
         uuid: {"pool": domain.pool} for uuid, domain in state.domains.items() if domain.pool != DEFAULT_POOL
     }
+    content["devices"] = {
+        uuid: {"present_hardware": domain.present_hardware}
+        for uuid, domain in state.domains.items()
+        if domain.present_hardware
+    }
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
@@ -143,7 +152,7 @@ def read_state(path: Path) -> SimulatedState:
             content = json.loads(path.read_bytes())
             if content["format"] == FORMAT:
                 entries = content["domains"]
-                for section in ("details", "records", "hardware", "disks", "identities", "root_pools"):
+                for section in ("details", "records", "hardware", "disks", "identities", "root_pools", "devices"):
                     additions = dict(content.get(section, {}))
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}

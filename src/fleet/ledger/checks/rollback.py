@@ -85,13 +85,15 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0035",
-        name="drives, a tablet, a chosen firmware or no seed",  # an earlier release cannot read its request
+        name="chosen virtual hardware, such as drives, SATA or a TPM",  # an earlier release cannot read its request
         users=Sql("""
             SELECT namespace, name, uuid FROM instances
-            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.virtual_hardware') IS NOT NULL
+            WHERE state <> 'deleted' AND (JSON_EXTRACT(request, '$.virtual_hardware') IS NOT NULL
+                OR JSON_EXTRACT(guest, '$.virtual_hardware') IS NOT NULL)
             ORDER BY namespace, name LIMIT :limit
         """),
-        remedy="eject its discs, update it with --no-tablet --no-drives, and stop and start it. If it is still listed, "
+        remedy="eject its discs, update it with --no-tablet --no-drives --no-tpm --os linux --disk-bus virtio "
+        "--nic-model virtio --clock utc --serial '', and stop and start it. If it is still listed, "
         "take a snapshot and delete the instance; create it from the snapshot after the rollback",
     ),
     _Feature(

@@ -18,7 +18,7 @@ from fleet.ledger.records.instance_queries.instance_search import InstanceFilter
 from fleet.ledger.records.instance_queries.instance_states import IS_PAUSED, IS_SLEEPING, STATE
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
-from fleet.model import disk_identity
+from fleet.model import disk_identity, present_hardware
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
@@ -253,6 +253,13 @@ class InstanceView:
         return any(self.hardware_options.values())
 
     @property
+    def pending_hardware(self) -> Mapping[str, Any]:
+        """The values of its virtual hardware that its domain gets at its next boot."""
+        if "virtual_hardware" not in self.request and present_hardware.FACT not in self.guest:
+            return {}
+        return present_hardware.pending_changes(self.guest, self.virtual_hardware)
+
+    @property
     def is_off(self) -> bool:
         """Whether it is stopped without saved memory, so that its next start is a boot."""
         return self.state is InstanceState.STOPPED and not self.sleeping
@@ -350,6 +357,7 @@ class InstanceChange:
     pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
     rate_limits: Mapping[str, int] | None = None  # by field of the request; likewise
     cdroms: Sequence[str] | None = None  # likewise. It also gives the guest drives; the plan's `discs` must agree
+    request_patch: Mapping[str, Any] | None = None  # likewise; a JSON merge patch of its request
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     disk_move: Mapping[str, Any] | None = None  # the fields of a `DiskMove`; empty: the move is over
@@ -459,7 +467,7 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     disk: dict[str, Any] = {"descent": None}
     if wanted.descent is not None:
         disk = {"descent": descents.to_column(wanted.descent.descent), "descent_at": wanted.descent.as_of_us}
-    patch: dict[str, Any] = dict(wanted.rate_limits or {})
+    patch: dict[str, Any] = {**(wanted.request_patch or {}), **(wanted.rate_limits or {})}
     if wanted.data_disks is not None:
         patch["data_disks"] = as_stored(wanted.data_disks) or None
     if wanted.pool is not None:

@@ -16,7 +16,7 @@ from fleet.ledger.records import discs, images, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView, NewInstance
-from fleet.model import disk_identity
+from fleet.model import disk_identity, present_hardware
 from fleet.model.admission import Admitted
 from fleet.model.arch import effective_arch
 from fleet.model.data_disks import as_stored
@@ -90,8 +90,8 @@ def _is_image_of(domain: Domain, image: Image) -> bool:
     if not _needs_no_image(domain):
         return image.file.sha256 == domain.image_sha256
     # Only a rebuild of the disk would read the image, but every move asks for its size and firmware.
-    firmware = VirtualHardware.of(domain.request).disk_firmware or image.firmware
-    has_same_firmware = domain.has_uefi == (firmware is Firmware.UEFI)
+    has_chosen_firmware = VirtualHardware.of(domain.request).firmware is not None
+    has_same_firmware = has_chosen_firmware or domain.has_uefi == (image.firmware is Firmware.UEFI)
     is_disk = image.format not in {ImageFormat.KERNEL, ImageFormat.ISO}
     return is_disk and has_same_firmware and image.min_disk_gb <= domain.disk_gb
 
@@ -107,6 +107,8 @@ def _facts_of(domain: Domain) -> dict[str, Any]:
         facts["macs"] = valid_macs(domain.macs)
     if domain.features:
         facts["features"] = list(domain.features)
+    if domain.present_hardware:
+        facts[present_hardware.FACT] = present_hardware.as_fact(domain.present_hardware)
     return facts
 
 

@@ -4,7 +4,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
+from fleet.model.features import DEVICE_FEATURES, Feature, lacking_in_words
 
 
 def feature_refusal(node: NodeView | None, feature: Feature) -> Conflict | None:
@@ -12,6 +12,8 @@ def feature_refusal(node: NodeView | None, feature: Feature) -> Conflict | None:
     if node is None or node.worker is None or feature in node.worker.get("features", ()):
         return None
     problem = f"the worker of the instance's node lacks the feature `{feature}`; upgrade it"
+    if feature in DEVICE_FEATURES:
+        problem = f"the instance's node lacks {lacking_in_words([feature])}"
     return Conflict(problem, feature=str(feature))
 
 

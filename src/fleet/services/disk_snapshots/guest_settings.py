@@ -8,6 +8,7 @@ from fleet.model.features import Feature
 from fleet.model.identity import Identity, cloud_init_id
 from fleet.model.interfaces import guest_macs
 from fleet.model.lifecycle import Origin
+from fleet.model.present_hardware import as_booted
 from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.model.stored_request import only_fields
 from fleet.names import qualified
@@ -16,7 +17,7 @@ from fleet.services.disk_snapshots import catalogue
 
 def of(instance: InstanceView) -> SavedGuest:
     """The sizes are those of its next start, because a recreated guest boots."""
-    request = only_fields(instance.request, SAVED_FIELDS)
+    request = only_fields(as_booted(instance.request, instance.guest), SAVED_FIELDS)
     request["name"] = instance.name
     request["cpus"] = instance.sizes.target.cpus
     request["memory_mb"] = instance.sizes.target.memory_mb

@@ -22,7 +22,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
-from fleet.model.features import Feature
+from fleet.model.features import DEVICE_FEATURES, Feature
 from fleet.model.hardware import Assignment, locked_mb_of
 from fleet.model.lifecycle import POWERED, InstanceState
 from fleet.model.network_access import reported_network
@@ -217,7 +217,10 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
         del body["machine"]
     if hardware.groups:
         body["device_names"] = hardware.device_names
-    if reason is not Reason.EVACUATE:  # an evacuated guest gets a new domain
+    if reason is Reason.EVACUATE:  # the guest gets a new domain, with the devices of its record
+        if "features" in body:
+            body["features"] = [name for name in body["features"] if name not in DEVICE_FEATURES]
+    else:
         if hardware.cores and not current.instance.is_off:
             body["threads_per_core"] = hardware.threads_per_core
         if has_gpus and current.instance.is_off:

@@ -22,7 +22,12 @@ FORWARDED_PORTS: Final = ("22", "80")
 
 def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     known = link.definition(domain)
-    guest = GuestInfo(machine=known.machine, features=known.domain.features, macs=known.domain.macs)
+    guest = GuestInfo(
+        machine=known.machine,
+        features=known.domain.features,
+        macs=known.domain.macs,
+        virtual_hardware=known.domain.present_hardware,
+    )
     if not domain.isActive():
         return guest
     if domain.state()[0] == link.libvirt.VIR_DOMAIN_PAUSED:  # a cold move may carry it with another machine type

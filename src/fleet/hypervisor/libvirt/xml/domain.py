@@ -37,6 +37,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
     put_interfaces,
     seed_version_in,
 )
+from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
@@ -295,6 +296,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in metadata,
         has_uefi=bool(_nvram(domain)),
+        present_hardware=present_hardware_in(domain, request) if metadata and "adopted" not in metadata else {},
         seed_version=seed_version_in(metadata),
         has_new_machine_id=NEW_MACHINE_ID in metadata,
         pci_addresses=pci_addresses,

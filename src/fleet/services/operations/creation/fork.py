@@ -190,7 +190,8 @@ def _require_able_worker(db: Database, source: InstanceView) -> None:
     if source.custom_resources:
         require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
     if "virtual_hardware" in source.request:
-        require_feature(db, source.node, Feature.DRIVES)
+        for feature in (Feature.DRIVES, *sorted(source.virtual_hardware.features)):
+            require_feature(db, source.node, feature)
     if source.data_disks:
         require_feature(db, source.node, Feature.DATA_DISKS)
     if source.pool != DEFAULT_POOL:

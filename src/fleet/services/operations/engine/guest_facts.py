@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import cpu_features
+from fleet.model import cpu_features, present_hardware
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
@@ -71,4 +71,6 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["panic_device"] = True
     if guest.io_thread:
         facts["io_thread"] = True
+    if hardware := present_hardware.as_fact(guest.virtual_hardware):
+        facts[present_hardware.FACT] = hardware
     return facts

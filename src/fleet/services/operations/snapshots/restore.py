@@ -60,6 +60,7 @@ from fleet.services.operations.engine.held_operation import (
 )
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, AcceptedRequest, submit
 from fleet.services.operations.obstacles import Situation, When
+from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.operations.snapshots.restore_choice import RestoreChoice, in_words
 from fleet.services.operations.snapshots.snapshot import deadline_seconds
 from fleet.services.scheduling.advice import scenario_now
@@ -95,13 +96,16 @@ def restore_instance(
         require_accepted(OperationKind.RESTORE, situation, When.SOON)
         choice = RestoreChoice(snapshot, instance, disks)
         choice.require_allowed()
+        restored = instance
         if ROOT in choice.restored:
-            require_fit(ctx, snapshot, instance, disks)
+            require_fit(ctx, snapshot, instance, disks, with_any_firmware=snapshot.instance_uuid == uuid)
+            restored = restored_hardware.after_restore(db, instance, snapshot)
+            restored_hardware.require_features(db, instance, restored)
         if choice.subset:
             require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
         if reading.has_increment(snapshot, disks):
             require_feature(db, instance.node, Feature.INCREMENTS)
-        warnings = choice.warnings()
+        warnings = (*choice.warnings(), *restored_hardware.warnings(instance, restored))
         for earlier in queue:
             is_same = (
                 earlier.kind is OperationKind.RESTORE and RestoreParams.of(earlier.params).snapshot == snapshot.uuid
@@ -185,14 +189,20 @@ def _lost(situation: Situation) -> Conflict:
 
 
 def require_fit(
-    ctx: Context, snapshot: DiskSnapshot, instance: InstanceView, disks: Collection[str] | None = None
+    ctx: Context,
+    snapshot: DiskSnapshot,
+    instance: InstanceView,
+    disks: Collection[str] | None = None,
+    *,
+    with_any_firmware: bool = False,
 ) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
     db = ctx.database
     own = images.by_id(db, instance.image_id or "")
     other = catalogue.image_of(db, snapshot)
     is_other_arch = own is not None and other is not None and own.arch != other.arch
-    if is_other_arch or _kernel(own) != _kernel(other) or snapshot.firmware is not firmware_of(instance, own):
+    has_other_firmware = not with_any_firmware and snapshot.firmware is not firmware_of(instance, own)
+    if is_other_arch or _kernel(own) != _kernel(other) or has_other_firmware:
         remedy = _new_instance_hint(ctx, snapshot)
         raise Conflict(f"snapshot {snapshot.name} needs another architecture, firmware or kernel; {remedy}")
     snapshot.merged_with(instance.data_disks, disks)  # refuses too many
@@ -237,6 +247,7 @@ def _kernel(image: Image | None) -> list[str]:
 class RestoreJob:
     definition: Definition  # one with a problem makes the worker clean up and report it
     is_partial: bool = False  # compat(0.3.0): its API overlooks `only_disks`, and would record a whole restore
+    changes_hardware: bool = False
 
 
 @operation_call("restore.begin", OperationKind.RESTORE)
@@ -258,8 +269,18 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     if instance.state is not InstanceState.STOPPED:
         return RestoreJob(Definition(None, f"its instance is in state {instance.state}"))
     size = instance.sizes.current._asdict()
-    definition = definition_from(operation, instance, RestoreParams.of(leased.params).snapshot, **size)
-    return RestoreJob(definition, is_partial=leased.only_disks is not None)
+    restored = _with_restored_hardware(operation, instance)
+    definition = definition_from(operation, restored, RestoreParams.of(leased.params).snapshot, **size)
+    changes_hardware = bool(restored_hardware.changes(instance, restored))
+    return RestoreJob(definition, is_partial=leased.only_disks is not None, changes_hardware=changes_hardware)
+
+
+def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) -> InstanceView:
+    only_disks = operation.leased.only_disks
+    snapshot = disk_snapshots.get(operation.db, RestoreParams.of(operation.leased.params).snapshot)
+    if snapshot is None or (only_disks is not None and ROOT not in only_disks):
+        return instance
+    return restored_hardware.after_restore(operation.db, instance, snapshot)
 
 
 @operation_call("restore.replacing", OperationKind.RESTORE)
@@ -283,7 +304,10 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     # The state is written again, because that ends its sleep.
     change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.STOPPED, guest=facts)
     # The disk is replaced, whatever state the instance has by now.
-    replaced = operation.change(descent=history.after_restore(operation.db, instance, operation.leased))
+    replaced = operation.change(
+        descent=history.after_restore(operation.db, instance, operation.leased),
+        request_patch=restored_hardware.request_patch(instance, _with_restored_hardware(operation, instance)),
+    )
     about = {"snapshot": snapshot_uuid, "name": None}
     if snapshot is not None:
         choice = RestoreChoice(snapshot, instance, only_disks)

@@ -1,0 +1,52 @@
+"""A restore of the root disk brings back the disk bus, the firmware and the TPM with which that disk has booted."""
+
+from dataclasses import replace
+from typing import Any
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import images
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.present_hardware import as_restored
+from fleet.services.base.features import require_feature
+from fleet.services.operations.engine.guest_facts import firmware_of
+
+
+def after_restore(db: Database, instance: InstanceView, snapshot: DiskSnapshot) -> InstanceView:
+    saved = saved_guests.get(db, snapshot.uuid)
+    request = as_restored(
+        instance.request,
+        saved.request if saved else None,
+        firmware=snapshot.firmware,
+        present_firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
+    )
+    return replace(instance, request=request)
+
+
+def changes(before: InstanceView, after: InstanceView) -> dict[str, Any]:
+    old = before.virtual_hardware.model_dump(mode="json")
+    new = after.virtual_hardware.model_dump(mode="json")
+    return {name: value for name, value in new.items() if value != old[name]}
+
+
+def require_features(db: Database, before: InstanceView, after: InstanceView) -> None:
+    for feature in sorted(after.virtual_hardware.features - before.virtual_hardware.features):
+        require_feature(db, before.node, feature)
+
+
+def warnings(before: InstanceView, after: InstanceView) -> tuple[str, ...]:
+    changed = changes(before, after)
+    if not changed:
+        return ()
+    values = ", ".join(f"{name}={str(value).lower()}" for name, value in changed.items())
+    return (f"the guest gets the virtual hardware of the snapshot back: {values}",)
+
+
+def request_patch(before: InstanceView, after: InstanceView) -> dict[str, Any] | None:
+    """It names only what changes, so that an update of another value stays."""
+    changed = changes(before, after)
+    if not changed:
+        return None
+    stored = after.virtual_hardware.stored()
+    return {"virtual_hardware": {name: stored.get(name) for name in changed} if stored else None}

@@ -1,0 +1,133 @@
+"""What `os` fills in, where a guest with chosen devices is placed, and which updates of them are refused."""
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.model.errors import Conflict, InvalidRequest
+from fleet.model.features import Feature
+from fleet.model.image import Firmware, ImageFormat
+from fleet.model.update import InstanceUpdate
+from fleet.services.operations.changes.update import update_instance
+from tests.support.ledger.network_setup import offer, stored
+from tests.support.services.placement_setup import context, create, created, node, redirected, refused
+from tests.support.storage.iso_files import add_iso
+
+WINDOWS = {"os": "windows", "clock": "Europe/Berlin"}
+EMULATED = {"disk_bus": "sata", "nic_model": "e1000e", "seed": False, "tablet": True}
+DEBIAN = {"image": "debian"}
+UEFI_DISC = {"cdroms": ["modern"], "disk_gb": 20}
+BIOS_DISC = {"cdroms": ["installer"], "disk_gb": 20}
+
+
+def host(ctx, name, **abilities):
+    node(ctx.database, ctx, name, blobs_share_instances_disk=True)
+    offer(ctx, name, "lan", **abilities)
+
+
+@pytest.fixture
+def ctx(db):
+    ctx = context(db, scheduler_target_load="0")
+    host(ctx, "a")
+    add_iso(db)
+    add_iso(db, "modern", firmware=Firmware.UEFI)
+    add_iso(db, "debian", format=ImageFormat.QCOW2, min_disk_gb=2)
+    add_iso(db, "arm", format=ImageFormat.QCOW2, min_disk_gb=2, arch="arm64", firmware=Firmware.UEFI)
+    return ctx
+
+
+def without(*features):
+    return tuple(set(Feature) - set(features))
+
+
+def update(ctx, made, **hardware):
+    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+
+
+def test_system_fills_in_only_what_the_request_leaves_out(ctx):
+    installed = WINDOWS | EMULATED | {"drives": True}
+    for body, given, expected in (
+        (DEBIAN, {"os": "linux"}, None),
+        (DEBIAN, {"os": "other"}, {"os": "other"} | EMULATED),
+        (DEBIAN, WINDOWS, WINDOWS | EMULATED),
+        (
+            DEBIAN,
+            {"os": "windows", "clock": "UTC", "disk_bus": "virtio", "nic_model": "virtio", "seed": True},
+            {"os": "windows", "tablet": True},
+        ),
+        (UEFI_DISC, WINDOWS, installed | {"firmware": "secure", "tpm": True}),
+        (UEFI_DISC, WINDOWS | {"firmware": "uefi"}, installed | {"firmware": "uefi", "tpm": True}),
+        (UEFI_DISC, WINDOWS | {"tpm": False}, installed | {"firmware": "secure"}),
+        (UEFI_DISC, WINDOWS | {"firmware": "bios"}, installed | {"firmware": "bios"}),
+        (BIOS_DISC, WINDOWS, installed | {"firmware": "bios"}),
+    ):
+        made = created(ctx, body, virtual_hardware=given)
+        assert stored(ctx, made).request.get("virtual_hardware") == expected
+
+
+def test_impossible_hardware_is_refused(ctx):
+    for body, given, message in (
+        (DEBIAN, {"os": "windows"}, "clock: is required for Windows"),
+        (DEBIAN, {"clock": "Europe/Berln"}, "not a known time zone.*Europe/Berlin"),
+        (DEBIAN, {"clock": "localtime"}, "not a known time zone"),
+        (DEBIAN, {"tpm": True}, "tpm: needs the firmware uefi or secure"),
+        ({"image": "arm"}, {"disk_bus": "sata"}, "arm64 has no SATA"),
+        (DEBIAN | {"user_data": "#cloud-config\n"}, {"os": "other"}, "user_data: cannot reach.*--seed"),
+    ):
+        with pytest.raises(InvalidRequest, match=message):
+            create(ctx, body, virtual_hardware=given)
+
+
+def test_refusal_says_what_the_nodes_lack(ctx):
+    for lacking, words in (
+        ([Feature.TPM], "1 without swtpm"),
+        ([Feature.SECURE_BOOT, Feature.UEFI], "1 without the Secure Boot firmware"),
+        ([Feature.SATA], "1 without its disk bus"),
+        ([Feature.DRIVES, Feature.TPM], "1 too old"),
+    ):
+        offer(ctx, "a", "lan", features=without(*lacking))
+        assert words in refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS)).detail
+
+
+def test_redirected_create_keeps_its_needs(ctx):
+    made = created(ctx, DEBIAN, virtual_hardware={"nic_model": "vmxnet3"})
+    host(ctx, "lacking", features=without(Feature.VMXNET3))
+    host(ctx, "suitable")
+
+    assert redirected(ctx.database, ctx, made) == "suitable"
+
+
+def test_update_changes_only_the_named_values(ctx):
+    made = created(ctx, DEBIAN, virtual_hardware={"serial": "<A & B>"})
+
+    updated = update(ctx, made, os="windows", disk_bus="virtio", nic_model="vmxnet3")
+
+    assert updated.changed == ["virtual_hardware.os", "virtual_hardware.nic_model"]
+    assert updated.instance.request["virtual_hardware"] == {
+        "os": "windows",
+        "nic_model": "vmxnet3",
+        "serial": "<A & B>",
+    }
+
+
+def test_update_refuses_what_the_guest_or_its_node_cannot_have(ctx):
+    made = created(ctx, DEBIAN, virtual_hardware={"disk_bus": "sata"})
+    offer(ctx, "a", "lan", features=without(Feature.TPM, Feature.SATA))
+
+    with pytest.raises(InvalidRequest, match="not a known time zone"):
+        update(ctx, made, clock="Mars/Olympus")
+    with pytest.raises(InvalidRequest, match="boots with bios"):
+        update(ctx, made, tpm=True)
+    with pytest.raises(Conflict, match=r"node lacks a TPM \(swtpm"):
+        update(ctx, made, tpm=True, firmware="uefi")
+    assert stored(ctx, made).request["virtual_hardware"] == {"disk_bus": "sata"}
+
+    update(ctx, made, clock="Asia/Tokyo")  # it asks nothing new of the node
+
+
+def test_chosen_devices_prevent_a_rollback(ctx):
+    made = created(ctx, DEBIAN, virtual_hardware={"disk_bus": "sata", "clock": "Asia/Tokyo"})
+    assert made.uuid in [found.uuid for found in blockers(ctx.database, "r0034")]
+
+    update(ctx, made, disk_bus="virtio", clock="utc")
+
+    assert made.uuid not in [found.uuid for found in blockers(ctx.database, "r0034")]
