@@ -13,7 +13,7 @@ pytestmark = pytest.mark.system
 
 NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
 BOX = {"name": "box", "cpus": 1, "memory_mb": 64, "disk_gb": 2, "cdroms": ["installer"], "firmware": "uefi"}
-SWAPPED = {"name": "box", "cdroms": ["", "installer"], "tablet": False}
+SWAPPED = {"name": "box", "cdroms": ["", "installer"], "tablet": False, "nic_model": "e1000e", "clock": "UTC"}
 
 
 def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url):
@@ -27,7 +27,7 @@ def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url
         "try to create": ("changed", task("instance", check=True, **BOX)),
         "create": ("changed", task("instance", **BOX)),
         "create again": ("ok", task("instance", **BOX)),
-        "other firmware": ("failed", task("instance", name="box", firmware="bios")),
+        "other seed": ("failed", task("instance", name="box", seed=True)),
         "unknown disc": ("failed", task("instance", name="box", cdroms=["", "absent"])),
         "replace a disc in use": ("failed", task("image", name="installer", src="newer.iso", replace=True)),
         "stop": ("changed", task("instance", state="stopped", **BOX)),
@@ -46,10 +46,11 @@ def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url
         played = controller.play({name: step for name, (_, step) in steps.items()})
 
         assert played.outcomes() == {name: outcome for name, (outcome, _) in steps.items()}, played.failures()
-        assert "differs in firmware" in played["other firmware"]["msg"]
+        assert "differs in seed" in played["other seed"]["msg"]
         variables = json.loads(controller.run("ansible-inventory", "-i", "fleet.yml", "--host", "box").stdout)
         assert "installer" in str(variables["fleet_cdroms"])
         with Client.from_env(environ=access) as client:
             box = client.instances.get("box")
             assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
+            assert box.pending_hardware == {"nic_model": "e1000e", "tablet": False}
             assert [listed.name for listed in client.images.list()] == ["installer"]

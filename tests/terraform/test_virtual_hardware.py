@@ -7,6 +7,7 @@ from fleet.client import Client
 from fleet.model.errors import InvalidRequest
 from fleet.terraform.instance_arguments import request_body
 from fleet.terraform.problems import Problem
+from fleet.terraform.virtual_hardware import actual, changes
 from tests.provision import OPENTOFU, required
 from tests.support.guests.discs import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
@@ -14,7 +15,7 @@ from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 from tests.terraform.workspace import Workspace, standing_provider
 
 NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
-PLAIN = {"cdroms": [], "firmware": "", "seed": True, "tablet": False, "drives": False}
+PLAIN = actual({})
 IMAGE = """
 resource "fleet_image" "installer" {
   name   = "installer"
@@ -57,10 +58,19 @@ def test_first_disc_is_an_update_that_brings_drives(cdroms, drives):
     assert (plan.replaced_by, plan.state["drives"], plan.state["node"]) == ([], drives, "n1")
 
 
-@pytest.mark.parametrize("change", [{"firmware": "uefi"}, {"seed": False}])
-def test_other_firmware_or_seed_is_an_error_and_no_replacement(change):
+def test_other_seed_is_an_error_and_no_replacement():
     with pytest.raises(InvalidRequest, match="an existing instance cannot change"):
-        INSTANCE.plan_update(stored() | PLAIN, config(**change))
+        INSTANCE.plan_update(stored() | PLAIN, config(seed=False))
+
+
+def test_other_devices_are_an_update_of_only_those():
+    prior = stored() | PLAIN
+    change = {"firmware": "uefi", "tpm": True, "disk_bus": "sata", "serial": "0042"}
+
+    plan = INSTANCE.plan_update(prior, config(**change, clock="UTC", nic_model="virtio"))
+
+    assert not plan.replaced_by
+    assert changes(PLAIN, prior, plan.state) == change
 
 
 @pytest.mark.parametrize("change", [{"ssh_keys": [KEY]}, {"user_data": "#cloud-config"}])
@@ -80,6 +90,8 @@ def test_installed_system_is_replaced_only_for_an_image_or_a_snapshot(change):
         ({"cdroms": ["installer"]}, "disk_gb"),
         ({"cdroms": ["installer"], "disk_gb": 2, "ssh_keys": [KEY]}, "ssh_keys"),
         ({"image": "debian", "seed": False, "user_data": "#cloud-config"}, "user_data"),
+        ({"image": "router", "os": "other", "ssh_keys": [KEY]}, "ssh_keys"),
+        ({"image": "server", "os": "windows"}, "clock"),
     ],
 )
 def test_create_that_cannot_work_fails_before_a_replacement_destroys(given, field):
@@ -114,17 +126,18 @@ def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
             tofu.apply()
             box = client.instances.get("box")
             assert box.cdroms == ["installer"]
-            assert box.virtual_hardware == {"firmware": "uefi", "seed": False, "tablet": True, "drives": True}
+            assert box.virtual_hardware.items() >= {"firmware": "uefi", "seed": False, "tablet": True}.items()
             tofu.assert_no_change()
 
             tofu.succeed("state", "rm", "fleet_instance.box")
             tofu.succeed("import", "fleet_instance.box", "box")
             tofu.assert_no_change()
 
-            tofu.edit(DISCS, '["", fleet_image.installer.name]\n  tablet = false')
+            tofu.edit(DISCS, '["", fleet_image.installer.name]\n  tablet = false\n  disk_bus = "sata"')
             assert tofu.apply() == updated
             box = client.instances.get(box)
             assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
+            assert box.pending_hardware == {"disk_bus": "sata", "tablet": False}
             tofu.assert_no_change()
 
             tofu.write(BOX.replace(DISCS, "[]"))

@@ -23,7 +23,7 @@ ZONE_LENGTH_MAX: Final = 64
 _ZONE_NAME: Final = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
 
 
-def _clock(text: str) -> str:
+def checked_clock(text: str) -> str:
     """Check only the form: a stored record must open on a host with other zones. A create or update checks the zone."""
     if text.lower() == UTC_CLOCK:
         return UTC_CLOCK
@@ -40,7 +40,7 @@ def _serial(text: str) -> str:
     return text
 
 
-Clock = Annotated[str, AfterValidator(_clock)]
+Clock = Annotated[str, AfterValidator(checked_clock)]
 Serial = Annotated[str, AfterValidator(_serial)]
 
 

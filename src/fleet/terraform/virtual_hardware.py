@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from tf.types import Unknown
 
+from fleet.model.guest_devices import GuestOs
 from fleet.model.input_errors import invalid
-from fleet.model.virtual_hardware import VirtualHardware, without_empty_end
+from fleet.model.virtual_hardware import VirtualHardware, checked_clock, without_empty_end
 from fleet.terraform.attributes import BOOLEAN, TEXT, TEXTS, Argument, Change, State, is_known
 from fleet.terraform.problems import Problem, program
 from fleet.terraform.resource import Plan
@@ -24,9 +25,15 @@ CDROMS: Final = Argument(
     "cdroms", TEXTS, Change.IN_PLACE, "ISO images by drive; without this argument, the discs stay", Unknown, discs_of
 )
 FIELDS: Final = (
+    Argument("os", TEXT, Change.IN_PLACE, "linux, windows or other; it gives a new guest its defaults", Unknown),
+    Argument("disk_bus", TEXT, Change.IN_PLACE, "virtio or sata; a change applies at the next start", Unknown),
+    Argument("nic_model", TEXT, Change.IN_PLACE, "virtio, e1000e or vmxnet3", Unknown),
+    Argument("firmware", TEXT, Change.IN_PLACE, "bios, uefi or secure; default: that of its image or disc", Unknown),
+    Argument("tpm", BOOLEAN, Change.IN_PLACE, "A TPM 2.0; it needs UEFI", Unknown),
+    Argument("clock", TEXT, Change.IN_PLACE, "utc or a time zone; Windows needs it", Unknown, checked_clock),
+    Argument("serial", TEXT, Change.IN_PLACE, "The serial number in its SMBIOS", Unknown),
     # A replacement would delete a system that was installed by hand.
-    Argument("firmware", TEXT, Change.REFUSED, "bios or uefi; default: that of its image or first disc", Unknown),
-    Argument("seed", BOOLEAN, Change.REFUSED, "A cloud-init seed; default: unless its disk begins blank", Unknown),
+    Argument("seed", BOOLEAN, Change.REFUSED, "A cloud-init seed; default: for Linux from an image", Unknown),
     Argument("tablet", BOOLEAN, Change.IN_PLACE, "An exact pointer; a change applies at the next start", Unknown),
     Argument("drives", BOOLEAN, Change.IN_PLACE, "Two CD-ROM drives; a disc implies them", Unknown),
 )
@@ -35,6 +42,8 @@ _ROOT_SOURCES: Final = ("image", "snapshot")
 
 
 def check(config: Mapping[str, Any]) -> None:
+    if config.get("clock") == "":
+        raise invalid("clock", "must be utc or a time zone")
     if config.get("drives") is False and _has_disc(config.get("cdroms")):
         raise invalid("drives", "cannot be false while cdroms names a disc")
 
@@ -45,7 +54,13 @@ def check_create(config: Mapping[str, Any]) -> None:
     begins_blank = has_drives and not any(config[name] for name in _ROOT_SOURCES)
     if begins_blank and config["disk_gb"] is None:
         raise invalid("disk_gb", "is required without an image: it is the size of the blank disk")
-    lacks_seed = config["seed"] is False or (config["seed"] is None and begins_blank)
+    system = None if config["snapshot"] else config["os"]  # a snapshot may bring its own clock and seed
+    if system == GuestOs.WINDOWS and config["clock"] is None:
+        raise invalid(
+            "clock", 'is required for Windows; give the guest\'s time zone, such as "Europe/Berlin", or "utc"'
+        )
+    is_seedless_by_default = begins_blank or system in {GuestOs.WINDOWS, GuestOs.OTHER}
+    lacks_seed = config["seed"] is False or (config["seed"] is None and is_seedless_by_default)
     for name in ("ssh_keys", "user_data"):
         if lacks_seed and is_known(config[name]) and config[name]:
             raise invalid(name, "cannot reach a guest without a cloud-init seed; remove it, or set seed = true")
@@ -90,7 +105,7 @@ def changes(actual: State, prior: State, planned: State) -> dict[str, Any]:
 
 def actual(instance: Mapping[str, Any]) -> State:
     """compat(0.4.0): its API has neither field."""
-    hardware = VirtualHardware().model_dump() | instance.get("virtual_hardware", {})
+    hardware = VirtualHardware().model_dump(mode="json") | instance.get("virtual_hardware", {})
     values = {field.name: hardware[field.name] for field in FIELDS}
     return values | {"firmware": hardware["firmware"] or "", "cdroms": instance.get("cdroms", [])}
 

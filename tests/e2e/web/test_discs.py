@@ -49,15 +49,19 @@ def test_installation_from_an_iso(page, client, tmp_path):
 
     page.activate("Create instance")
     page.fill("Name", "box")
-    page.activate("Discs and firmware")
+    page.activate("Discs and devices")
     page.choose("Firmware", "uefi")
+    page.choose("Network card", "vmxnet3")
+    page.fill("Serial number", "<b>42")
     page.sees("It fits.")
     assert page.texts("[name=image] option") == ["None is available"]
     page.activate("Create")
     page.sees("The guest was created")
     box = client.instances.get("box")
     assert (box.cdroms, box.disk_gb) == (["installer"], 20)
-    assert box.virtual_hardware == {"firmware": "uefi", "seed": False, "tablet": True, "drives": True}
+    chosen = {"firmware": "uefi", "nic_model": "vmxnet3", "serial": "<b>42", "seed": False, "tablet": True}
+    assert box.virtual_hardware.items() >= chosen.items()
+    page.sees("<b>42")
     assert page.fits()
 
     client.instances.stop(box).wait()
@@ -78,3 +82,9 @@ def test_installation_from_an_iso(page, client, tmp_path):
     page.activate("Update")
     page.wait_for("!$('main').textContent.includes('a tablet')")
     assert client.instances.get(box).virtual_hardware["tablet"] is False
+
+    page.activate("Update")
+    page.choose("Disk bus", "sata")
+    page.sees("This changes its disk bus.")
+    page.activate("Update")
+    page.sees("disk bus sata, no tablet")

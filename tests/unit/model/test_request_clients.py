@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import yaml
 
-from fleet.api.instance_schemas import InstanceAnswer
+from fleet.api.instance_schemas import InstanceAnswer, VirtualHardwareAnswer
 from fleet.cli import request_file
 from fleet.cli.commands.instance import create
 from fleet.cli.field_names import API_NAMES
@@ -17,11 +17,13 @@ from fleet.cli.flags import spread
 from fleet.client import Instance
 from fleet.client.instances import InstanceFields
 from fleet.model.request import InstanceRequest
+from fleet.model.virtual_hardware import VirtualHardware
 from fleet.terraform.instance_arguments import ARGUMENTS
 from tests.tidy.tree import ROOT
 
 ANSIBLE_MODULE = "deploy/ansible/collections/ansible_collections/fleet/cloud/plugins/modules/instance.py"
 WEB_FORM = ROOT / "src/fleet/web/views/create.js"
+WEB_HARDWARE = ROOT / "src/fleet/web/actions/virtual-hardware.js"
 # What an option sets beside the field of its name.
 ALSO_SETS = {
     "node": {"placement"},
@@ -96,6 +98,17 @@ def test_every_client_has_every_field():
     found = gaps(InstanceRequest.model_fields.keys() - set_by_fleet)
 
     assert not found, "\n".join(found)
+
+
+def test_every_client_has_every_value_of_the_virtual_hardware():
+    wanted = VirtualHardware.model_fields.keys() - {"drives"}  # a disc brings them
+    in_web_console = re.findall(r"(?:^  |virtual_hardware\.)(\w+)", WEB_HARDWARE.read_text(), re.MULTILINE)
+
+    assert wanted <= command_line()
+    assert wanted <= set(in_web_console)
+    assert wanted <= {argument.name for argument in ARGUMENTS}
+    assert wanted <= ansible()
+    assert wanted <= VirtualHardwareAnswer.model_fields.keys()
 
 
 def test_each_client_is_named_for_a_new_field():

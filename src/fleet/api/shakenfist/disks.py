@@ -15,6 +15,7 @@ from pydantic import AfterValidator
 from fleet.model.arch import ARM64
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, SIZE_GB_MAX
+from fleet.model.guest_devices import DiskBus
 from fleet.model.image import Image, ImageFormat
 from fleet.model.input_errors import invalid, shown
 from fleet.model.virtual_hardware import DRIVE_COUNT
@@ -73,9 +74,12 @@ def require_possible(disks: Sequence[Disk], cdroms: Sequence[int], images: Mappi
             raise invalid("disk", f"{message} for a blank disk")
         if not 1 <= (disk.size or 0) <= SIZE_GB_MAX:
             raise invalid("disk", f"each disk after the first needs a size from 1 to {SIZE_GB_MAX} GiB")
-    for position in hard_disks:
-        if disks[position].bus not in DEFAULT_BUSES:
-            raise invalid(f"disk[{position}].bus", "fleet attaches disks only with virtio")
+    if disks[root].bus not in {None, *DiskBus}:
+        raise invalid(f"disk[{root}].bus", "fleet attaches disks only with virtio or sata")
+    bus = disks[root].bus or DiskBus.VIRTIO
+    for position in further:
+        if disks[position].bus not in {None, bus}:
+            raise invalid(f"disk[{position}].bus", f"fleet attaches all disks with the bus of the first, {bus}")
     for position in cdroms:
         _require_disc(disks[position], f"disk[{position}]", images)
 

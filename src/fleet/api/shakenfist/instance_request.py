@@ -10,6 +10,7 @@ from fleet.api.shakenfist import disks
 from fleet.api.shakenfist.disks import Disk, only
 from fleet.model.affinity import TagMatch
 from fleet.model.body_problems import StrictModel, problems_of
+from fleet.model.guest_devices import DiskBus, GuestFirmware
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.request import TAGS_MAX, InstanceRequest, Name
@@ -47,7 +48,7 @@ class CreateBody(StrictModel):
     configdrive: Annotated[
         Any, only(DEFAULT_CONFIGDRIVE, NO_CONFIGDRIVE, reason=f"must be {DEFAULT_CONFIGDRIVE} or {NO_CONFIGDRIVE}")
     ] = None
-    secure_boot: Annotated[bool | None, only(False, reason="fleet has no secure boot")] = False
+    secure_boot: bool | None = False
     nvram_template: Annotated[Any, only(reason="fleet has no NVRAM templates")] = None
     side_channels: Annotated[Any, only([], reason="fleet has no side channels and no Shaken Fist agent")] = None
 
@@ -75,6 +76,8 @@ class CreateBody(StrictModel):
         if root["size"] is not None:
             fields["disk_gb"] = root["size"]
         hardware = self._virtual_hardware(images.get(root["base"]), has_drives=bool(cdroms))
+        if root["bus"] == DiskBus.SATA:
+            hardware["disk_bus"] = DiskBus.SATA
         if hardware:
             fields["virtual_hardware"] = hardware
         try:
@@ -85,8 +88,10 @@ class CreateBody(StrictModel):
     def _virtual_hardware(self, image: Image | None, *, has_drives: bool) -> dict[str, Any]:
         """The client sends `uefi: false` and its default config drive unasked, so neither overrides fleet's choice."""
         hardware: dict[str, Any] = {}
-        if self.uefi and (image is None or image.firmware is not Firmware.UEFI):
-            hardware["firmware"] = Firmware.UEFI
+        if self.secure_boot:
+            hardware["firmware"] = GuestFirmware.SECURE
+        elif self.uefi and (image is None or image.firmware is not Firmware.UEFI):
+            hardware["firmware"] = GuestFirmware.UEFI
         if self.configdrive == NO_CONFIGDRIVE:
             hardware["seed"] = False
         elif has_drives and (self.ssh_key or self.user_data):  # an installer may read them

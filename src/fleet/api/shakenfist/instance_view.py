@@ -24,6 +24,7 @@ from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_V
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.features import Feature
+from fleet.model.guest_devices import DiskBus, GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
 from fleet.model.update import affinity_of
@@ -120,11 +121,12 @@ def with_defaults(shown: Mapping[str, Any]) -> dict[str, Any]:
 def _as_if_sent(view: InstanceView) -> Sent:
     size = view.sizes.target
     hardware = view.virtual_hardware
+    root_bus = None if hardware.disk_bus is DiskBus.VIRTIO else hardware.disk_bus.value
     return {
         "cpus": size.cpus,
         "memory": size.memory_mb,
         "disk": [
-            Disk(size=size.disk_gb).model_dump() | {"base": view.image or None},
+            Disk(size=size.disk_gb, bus=root_bus).model_dump() | {"base": view.image or None},
             *(Disk(size=disk.size_gb).model_dump() for disk in view.data_disks),
             *(Disk(base=name, type=CDROM).model_dump() for name in view.cdroms if name),
         ],
@@ -133,7 +135,7 @@ def _as_if_sent(view: InstanceView) -> Sent:
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
         "uefi": hardware.disk_firmware is Firmware.UEFI or Feature.UEFI in view.guest.get("features", ()),
-        "secure_boot": False,
+        "secure_boot": hardware.firmware is GuestFirmware.SECURE,
         "nvram_template": None,
         "network": [],
         "video": DEFAULT_VIDEO,

@@ -32,6 +32,7 @@ from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
+from fleet.model.present_hardware import as_fact
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
@@ -242,7 +243,7 @@ class SimulatedHypervisor(Hypervisor):
             domain = state.get(spec.uuid)
             if not domain.state.holds_capacity and domain.stopped_by != StopCause.SAVED:
                 state.put_hardware(spec)
-            return state.get(spec.uuid).present_hardware == wanted
+            return as_fact(state.get(spec.uuid).present_hardware) == wanted
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         with self._call("change_disc") as state:

@@ -86,7 +86,9 @@ class SimulatedState:
             self.discs[spec.uuid] = without_empty_end([disc.name if disc else "" for disc in spec.discs])
 
     def put_hardware(self, spec: DomainSpec) -> None:
-        self.domains[spec.uuid] = replace(self.get(spec.uuid), present_hardware=spec.virtual_hardware.stored())
+        """It keeps the usual values too: an empty report would mean "unknown", and leave the ledger's facts."""
+        hardware = spec.virtual_hardware.model_dump(mode="json", exclude_none=True)
+        self.domains[spec.uuid] = replace(self.get(spec.uuid), present_hardware=hardware)
         self.put_discs(spec)
 
     def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:

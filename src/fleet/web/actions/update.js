@@ -10,7 +10,7 @@ import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
 import { scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
-import { changeableHardwareFields, changedHardware } from "./virtual-hardware.js";
+import { HARDWARE_NOUNS, changeableHardwareFields, changedHardware } from "./virtual-hardware.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -25,8 +25,7 @@ const LABELS = {
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
   snapshot_policy: "use of the snapshot policy",
-  "virtual_hardware.tablet": "tablet",
-  "virtual_hardware.drives": "drives",
+  ...HARDWARE_NOUNS,
 };
 
 /** Send only what the user has changed, so that the changes of others since the dialog opened stay. */

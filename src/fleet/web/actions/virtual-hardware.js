@@ -1,30 +1,58 @@
-// The fields for discs, firmware and tablet, in a create and in an update.
+// A guest's discs and virtual hardware, in a create, in an update and on its page.
 
 import { discNames } from "../lib/images.js";
 import { CHOICE, FLAG, YES_OR_NO } from "../lib/types.js";
 
-const CHANGEABLE = ["tablet", "drives"];
-const TABLET_HINT = "The pointer on the screen then follows exactly.";
+/** The values that an update can change. One without `suggest` or `isFlag` is a text, and `empty` is its default. */
+const HARDWARE = {
+  os: {
+    label: "System",
+    suggest: ["linux", "windows", "other"],
+    createHint: "windows and other default to SATA, e1000e, a tablet and no seed.",
+  },
+  disk_bus: { label: "Disk bus", suggest: ["virtio", "sata"] },
+  nic_model: { label: "Network card", suggest: ["virtio", "e1000e", "vmxnet3"] },
+  firmware: { label: "Firmware", suggest: ["bios", "uefi", "secure"], hint: "secure is UEFI with Secure Boot." },
+  tpm: { label: "TPM", isFlag: true, hint: "It needs UEFI.", createHint: "Automatic: to install Windows." },
+  clock: { label: "Clock", empty: "utc", hint: "utc, or a zone like Europe/Berlin.", createHint: "Windows needs it." },
+  serial: { label: "Serial number", empty: "" },
+  tablet: {
+    label: "Tablet",
+    isFlag: true,
+    hint: "The pointer on the screen then follows exactly.",
+    createHint: "Automatic: except for Linux from an image.",
+  },
+  drives: { label: "Drives for discs", isFlag: true },
+};
 
-const choice = (spec) => ({ type: YES_OR_NO, placeholder: "automatic", suggest: ["yes", "no"], ...spec });
+const YES_NO_OR_AUTOMATIC = { type: YES_OR_NO, placeholder: "automatic", suggest: ["yes", "no"] };
+const nounOf = (name) => HARDWARE[name]?.label.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase()) ?? name;
+
+/** By the names in an update's `changed`. */
+export const HARDWARE_NOUNS = Object.fromEntries(
+  Object.keys(HARDWARE).map((name) => [`virtual_hardware.${name}`, nounOf(name)]),
+);
 
 export const discField = (spec) => ({ type: CHOICE, placeholder: "none", suggest: discNames, ...spec });
 
+function createField(name) {
+  const { label, suggest, isFlag, hint, createHint } = HARDWARE[name];
+  const field = { name: `virtual_hardware.${name}`, label, hint: [hint, createHint].filter(Boolean).join(" ") };
+  if (isFlag) return { ...field, ...YES_NO_OR_AUTOMATIC };
+  return suggest ? { ...field, type: CHOICE, placeholder: "automatic", suggest } : field;
+}
+
 export const virtualHardwareFields = () => [
   discField({ name: "cdroms[1]", label: "Second disc", hint: "Such as drivers." }),
+  ...Object.keys(HARDWARE)
+    .filter((name) => name !== "drives") // a disc brings them
+    .map(createField),
   {
-    name: "virtual_hardware.firmware",
-    label: "Firmware",
-    type: CHOICE,
-    placeholder: "the image's or disc's",
-    suggest: ["bios", "uefi"],
-  },
-  choice({ name: "virtual_hardware.tablet", label: "Tablet", hint: `${TABLET_HINT} Automatic: with a blank disk.` }),
-  choice({
     name: "virtual_hardware.seed",
     label: "Cloud-init seed",
-    hint: "It carries SSH keys and user data. Automatic: except with a blank disk.",
-  }),
+    hint: "It carries SSH keys and user data. Automatic: for Linux from an image.",
+    ...YES_NO_OR_AUTOMATIC,
+  },
 ];
 
 /** The form has a field for each drive, and the API takes a list in which an empty drive is "". */
@@ -35,17 +63,47 @@ export function withDiscList({ cdroms, ...body }) {
 }
 
 /** compat(0.4.0): its API has no `virtual_hardware`. */
-export const changeableHardwareFields = ({ virtual_hardware: hardware, external, origin }) =>
-  hardware && !external && origin !== "adopted"
-    ? [
-        { name: "virtual_hardware.tablet", label: "Tablet", type: FLAG, value: hardware.tablet, hint: TABLET_HINT },
-        { name: "virtual_hardware.drives", label: "Drives for discs", type: FLAG, value: hardware.drives },
-      ]
-    : [];
+const isChangeable = ({ virtual_hardware: hardware, external, origin }) =>
+  hardware && !external && origin !== "adopted";
 
-/** A form leaves out a flag that is off, and the API keeps what is not named. */
+export function changeableHardwareFields(instance) {
+  if (!isChangeable(instance)) return [];
+  return Object.entries(HARDWARE).map(([name, { label, suggest, isFlag, hint }]) => {
+    const value = instance.virtual_hardware[name] ?? undefined;
+    const field = { name: `virtual_hardware.${name}`, label, hint, value };
+    if (isFlag) return { ...field, type: FLAG };
+    return suggest ? { ...field, type: CHOICE, placeholder: "unchanged", suggest } : field;
+  });
+}
+
+/** A form leaves out a flag that is off and a text that is empty, but the API keeps what is not named. */
 export function changedHardware(instance, { virtual_hardware: typed = {} }) {
-  if (!changeableHardwareFields(instance).length) return undefined;
-  const changed = CHANGEABLE.filter((name) => instance.virtual_hardware[name] !== Boolean(typed[name]));
-  return changed.length ? Object.fromEntries(changed.map((name) => [name, Boolean(typed[name])])) : undefined;
+  if (!isChangeable(instance)) return undefined;
+  const changed = Object.entries(HARDWARE)
+    .map(([name, { isFlag, empty }]) => [name, typed[name] ?? (isFlag ? false : empty)])
+    .filter(([name, value]) => value !== undefined && value !== instance.virtual_hardware[name]);
+  return changed.length ? Object.fromEntries(changed) : undefined;
+}
+
+function valueInWords([name, value]) {
+  if (value === true) return nounOf(name);
+  return value ? `${nounOf(name)} ${value}` : `no ${nounOf(name)}`;
+}
+
+/** The lines of an instance's page. They name only what differs from the guest of a cloud image. */
+export function hardwareLines({ virtual_hardware: hardware, pending_hardware: pending = {} }) {
+  if (!hardware) return {};
+  const unless = (name, usual) => hardware[name] !== usual && hardware[name];
+  return {
+    System: unless("os", "linux"),
+    "Disk bus": unless("disk_bus", "virtio"),
+    "Network card": unless("nic_model", "virtio"),
+    Firmware: hardware.firmware === "secure" ? "UEFI with Secure Boot" : hardware.firmware?.toUpperCase(),
+    TPM: hardware.tpm && "2.0",
+    Clock: unless("clock", "utc"),
+    "Serial number": hardware.serial,
+    Pointer: hardware.tablet && "a tablet",
+    "Cloud-init seed": hardware.seed === false && "none",
+    "Waits for its next start": Object.entries(pending).map(valueInWords).join(", "),
+  };
 }

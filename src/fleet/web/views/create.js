@@ -94,7 +94,7 @@ const fieldGroups = (admin, linked) => ({
       hint: ["One disk per line, at most eight. snapshot=no leaves one out of snapshots. ", poolNames()],
     },
   ],
-  "Discs and firmware": virtualHardwareFields(),
+  "Discs and devices": virtualHardwareFields(),
   "Cloud-init": [
     { name: "user_data", label: "User data", type: DOCUMENT, placeholder: "#cloud-config", hint: "At most 64 KiB." },
   ],

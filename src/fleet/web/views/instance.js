@@ -2,6 +2,7 @@
 
 import { instanceActions } from "../actions/instance.js";
 import { rateLines } from "../actions/rates.js";
+import { hardwareLines } from "../actions/virtual-hardware.js";
 import { settingsOf } from "../lib/addresses.js";
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -76,9 +77,7 @@ const details = (instance) =>
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     ...(instance.hardware && heldHardware(instance.hardware)),
     Image: instance.image && link(instance.image, `images/${encodeURIComponent(instance.image)}`),
-    Firmware: instance.virtual_hardware?.firmware?.toUpperCase(),
-    Pointer: instance.virtual_hardware?.tablet && "a tablet",
-    "Cloud-init seed": instance.virtual_hardware?.seed === false && "none",
+    ...hardwareLines(instance),
     "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
     Snapshots: schedule(instance),
     Networks: instance.networks.join(", "),

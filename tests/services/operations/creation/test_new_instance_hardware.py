@@ -7,6 +7,7 @@ from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.features import Feature
 from fleet.model.image import Firmware, ImageFormat
 from fleet.model.update import InstanceUpdate
+from fleet.placement.explain.ruled_out import ruled_out
 from fleet.services.operations.changes.update import update_instance
 from tests.support.ledger.network_setup import offer, stored
 from tests.support.services.placement_setup import context, create, created, node, redirected, refused
@@ -85,7 +86,7 @@ def test_refusal_says_what_the_nodes_lack(ctx):
         ([Feature.DRIVES, Feature.TPM], "1 too old"),
     ):
         offer(ctx, "a", "lan", features=without(*lacking))
-        assert words in refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS)).detail
+        assert words in ruled_out(refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS)).counts)
 
 
 def test_redirected_create_keeps_its_needs(ctx):

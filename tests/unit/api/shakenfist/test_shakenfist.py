@@ -169,7 +169,8 @@ def test_cdroms_become_discs_and_read_back_as_sent(api, fields, cdroms, hardware
 
     native = api.ok("GET", f"/instances/{uuid}")
 
-    assert (native["cdroms"], native["virtual_hardware"], native["disk_gb"]) == (cdroms, hardware, 8)
+    assert (native["cdroms"], native["disk_gb"]) == (cdroms, 8)
+    assert native["virtual_hardware"].items() >= hardware.items()
     assert [(disk["name"], disk["size_gb"]) for disk in native["data_disks"]] == [("disk-1", 3)]
     assert [listed["disk_spec"] for listed in api.ok("GET", "/sf/instances")] == [disks]
     api.ok("DELETE", f"/sf/instances/{uuid}")
@@ -198,6 +199,16 @@ def test_instance_of_fleet_shows_its_discs_as_cdroms(api):
 
     assert shown["disk_spec"] == [DISK | {"base": None}, INSTALLER | {"size": None, "bus": None}]
     assert (shown["configdrive"], shown["uefi"]) == ("none", True)
+
+
+def test_secure_boot_and_sata_are_translated_in_both_directions(api):
+    api.create(secure_boot=True, disk=[DISK | {"bus": "sata"}, {"size": 1}])
+    chosen = {"firmware": "secure", "disk_bus": "sata"}
+    api.ok("POST", "/instances", NATIVE | {"virtual_hardware": chosen})
+
+    assert api.ok("GET", "/instances/web")["virtual_hardware"].items() >= chosen.items()
+    shown = api.ok("GET", "/sf/instances/native")
+    assert (shown["uefi"], shown["secure_boot"], shown["disk_spec"][0]["bus"]) == (True, True, "sata")
 
 
 def test_instance_reads_back_as_it_was_sent(api):
@@ -264,7 +275,7 @@ UNSUPPORTED = [
     ({"disk": [DISK | {"size": -1}]}, "disk[0].size: -1 is below 0"),
     ({"video": {"model": "qxl", "memory": 65536}}, "video: fleet chooses the video device"),
     ({"configdrive": "openstack-cdrom"}, "configdrive: must be openstack-disk or none"),
-    ({"secure_boot": True}, "secure_boot: "),
+    ({"disk": [DISK, {"size": 1, "bus": "sata"}]}, "disk[1].bus: "),
     ({"nvram_template": "x"}, "nvram_template: "),
     ({"side_channels": ["sf-agent"]}, "side_channels: "),
     ({"memory": 0}, "memory: 0 is below 1"),

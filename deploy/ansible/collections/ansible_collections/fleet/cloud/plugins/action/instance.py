@@ -367,8 +367,7 @@ class _Steps:
     def _change_devices(self) -> None:
         """This follows the discs, because only empty drives can be taken away."""
         current = instance_hardware.present(self._instance)
-        wanted = self._run.given(*instance_hardware.CHANGEABLE)
-        changes = {name: value for name, value in wanted.items() if value != current[name]}
+        changes = instance_hardware.changes(self._run, self._instance)
         if not changes:
             return
         if not self._run.is_check:

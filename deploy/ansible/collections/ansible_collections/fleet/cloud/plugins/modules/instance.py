@@ -143,12 +143,37 @@ options:
     description: If the task starts a stopped instance, that one start boots the disc in the first drive.
     type: str
     choices: [cdrom]
-  firmware:
-    description: The default is that of the image, or of the first disc. Fixed at creation.
+  os:
+    description:
+      - A new guest with V(windows) or V(other) gets SATA, e1000e, a tablet and no seed, unless the task says otherwise.
+      - V(windows) needs O(clock), and adds Hyper-V enlightenments. A change applies at the next start.
     type: str
-    choices: [bios, uefi]
+    choices: [linux, windows, other]
+  disk_bus:
+    description: The bus of its disks. A disk that is added later is virtio. A change applies at the next start.
+    type: str
+    choices: [virtio, sata]
+  nic_model:
+    description: The model of its network cards. A change applies at the next start.
+    type: str
+    choices: [virtio, e1000e, vmxnet3]
+  firmware:
+    description:
+      - V(secure) is UEFI with Secure Boot. The default is that of the image, or of the first disc.
+      - A change applies at the next start.
+    type: str
+    choices: [bios, uefi, secure]
+  tpm:
+    description: Whether it has a TPM 2.0, which needs UEFI. A change applies at the next start.
+    type: bool
+  clock:
+    description: V(utc), or the time zone of its clock, such as V(Europe/Berlin). A change applies at the next start.
+    type: str
+  serial:
+    description: The serial number in its SMBIOS. Quote a number. A change applies at the next start.
+    type: str
   seed:
-    description: Whether it gets a cloud-init seed. By default it does, unless its disk begins blank. Fixed at creation.
+    description: Whether it gets a cloud-init seed. By default, Linux from an image does. Fixed at creation.
     type: bool
   tablet:
     description:

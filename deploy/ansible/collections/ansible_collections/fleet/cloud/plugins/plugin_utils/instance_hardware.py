@@ -6,16 +6,18 @@ from typing import Any, Final
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import Instance, NotFound
+from fleet.model.guest_devices import GuestOs
 from fleet.model.image import ImageFormat
-from fleet.model.virtual_hardware import DRIVE_COUNT, VirtualHardware, without_empty_end
+from fleet.model.virtual_hardware import DRIVE_COUNT, UTC_CLOCK, VirtualHardware, without_empty_end
 
-FIXED: Final = ("firmware", "seed")
-CHANGEABLE: Final = ("tablet", "drives")
+FIXED: Final = ("seed",)
+CHANGEABLE: Final = tuple(name for name in VirtualHardware.model_fields if name not in FIXED)
+_IMPLIED_BY_BLANK_DISK: Final = ("firmware", "tpm", "seed")
 
 
 def present(instance: Instance) -> dict[str, Any]:
     """compat(0.4.0): its API has no such field."""
-    return VirtualHardware().model_dump() | instance.virtual_hardware
+    return VirtualHardware().model_dump(mode="json") | instance.virtual_hardware
 
 
 def wanted_discs(run: ModuleRun, instance: Instance | None) -> list[str]:
@@ -53,9 +55,12 @@ def require_discs(run: ModuleRun, names: Iterable[str]) -> bool:
 
 def requested(run: ModuleRun, replaced: Instance | None) -> dict[str, Any]:
     """Return these fields of a create. A replacement takes over what the play leaves out."""
-    hardware = VirtualHardware.of({"virtual_hardware": present(replaced)}).stored() if replaced else {}
-    if replaced and not replaced.image and run.options["image"]:  # a blank disk has implied these
-        hardware = {name: value for name, value in hardware.items() if name not in FIXED}
+    old = VirtualHardware.of({"virtual_hardware": present(replaced) if replaced else {}})
+    hardware = old.stored()
+    if old.os is not GuestOs.LINUX:  # its system would fill in other values than the usual ones
+        hardware = old.model_dump(mode="json", exclude_none=True)
+    if replaced and not replaced.image and run.options["image"]:
+        hardware = {name: value for name, value in hardware.items() if name not in _IMPLIED_BY_BLANK_DISK}
     fields = {
         "cdroms": wanted_discs(run, replaced),
         "virtual_hardware": {**hardware, **run.given(*FIXED, *CHANGEABLE)},
@@ -67,7 +72,16 @@ def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any
     """Return the values that differ and cannot change in place: those of the instance, and those of the play."""
     wanted = run.given(*FIXED)
     current = present(instance)
+    names = [name for name in wanted if current[name] != wanted[name]]
+    return {name: current[name] for name in names}, {name: wanted[name] for name in names}
+
+
+def changes(run: ModuleRun, instance: Instance) -> dict[str, Any]:
+    """Return `virtual_hardware` of the update that the play needs."""
+    wanted = run.given(*CHANGEABLE)
+    current = present(instance)
     if "firmware" in wanted:
         current["firmware"] = run.client.images.firmware_of(instance)
-    names = [name for name in wanted if current[name] not in {None, wanted[name]}]
-    return {name: current[name] for name in names}, {name: wanted[name] for name in names}
+    if wanted.get("clock", "").lower() == UTC_CLOCK:
+        wanted["clock"] = UTC_CLOCK
+    return {name: value for name, value in wanted.items() if value != current[name]}

@@ -1,0 +1,43 @@
+"""A domain's XML gives back the record from which it was made."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.model.present_hardware import as_fact
+from fleet.storage.volume import Volume
+from tests.hypervisor.single_guest import EMPTY
+
+HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=64)
+FILES = GuestFiles(disks=(DefinedDisk(volume=Volume.of_file(Path("/disk"))),), seed=Path("/seed"), console=Path("/log"))
+
+
+def xml_of(hardware, host=HOST):
+    return domain_xml(replace(EMPTY, request={"virtual_hardware": hardware}), host, FILES, ())
+
+
+@pytest.mark.parametrize("domain_type", ["kvm", "qemu"])
+@pytest.mark.parametrize(
+    "hardware",
+    [
+        {},
+        {"drives": True, "tablet": True},
+        {"os": "windows", "disk_bus": "sata", "nic_model": "vmxnet3", "clock": "Asia/Tokyo", "serial": "<A & B>"},
+    ],
+)
+def test_definition_has_the_hardware_of_its_record(hardware, domain_type):
+    xml = xml_of(hardware, replace(HOST, domain_type=domain_type))
+
+    assert read_definition(xml).domain.present_hardware == hardware
+
+
+def test_card_that_fleet_does_not_offer_is_not_reported():
+    card = "<interface type='user'><model type='rtl8139'/></interface>"
+    domain = read_definition(xml_of({"tablet": True}).replace("</devices>", f"{card}</devices>")).domain
+
+    assert as_fact(domain.present_hardware) == {"tablet": True}
+    assert domain.features == read_definition(xml_of({})).domain.features

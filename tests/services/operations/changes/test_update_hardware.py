@@ -1,0 +1,150 @@
+"""Changed virtual hardware waits for the next boot, and each operation in between takes the right one of the two."""
+
+from dataclasses import replace
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.nodes import node_registry
+from fleet.model.errors import Conflict
+from fleet.model.features import Feature
+from fleet.model.lifecycle import OperationKind
+from fleet.model.update import InstanceUpdate
+from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.creation.recreate import recreate
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.moves.migration_requests import migrate_instance
+from fleet.services.operations.power.power import change_power
+from fleet.services.operations.snapshots.restore import restore_instance
+from tests.support.ledger.fleet_setup import execute
+from tests.support.rigs import sites
+from tests.support.rigs.disk_snapshots import taken
+from tests.support.rigs.domains import put
+from tests.support.rigs.operation_steps import forked
+from tests.support.rigs.sites import OTHERS
+
+pytestmark = pytest.mark.system
+
+site = sites.site_on_emptied_ledger
+SATA = {"disk_bus": "sata"}
+
+
+def update(site, uuid, **hardware):
+    return update_instance(site.context, uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+
+
+def power(site, uuid, *kinds):
+    for kind in kinds:
+        change_power(site.context, uuid, None, OperationKind(kind))
+        site.work()
+
+
+def lack(site, feature, *names):
+    for name in ("n1", *OTHERS):
+        features = [offered for offered in Feature if offered is not feature or name not in names]
+        worker = {"networks": ["lan"], "landing": {"uri": name}, "evacuates": True, "features": features}
+        node_registry.report_worker(site.db, name, worker)
+    site.context.views.refresh()
+
+
+@pytest.mark.parametrize("kinds", [("stop", "start"), ("reboot",)])
+def test_change_is_pending_until_the_guest_boots(site, kinds):
+    (uuid,) = site.fill(1, virtual_hardware=SATA | {"clock": "Europe/Berlin"})
+    assert site.instance(uuid).pending_hardware == {}
+
+    update(site, uuid, disk_bus="virtio", clock="utc")
+    assert site.instance(uuid).pending_hardware == {"disk_bus": "virtio", "clock": "utc"}
+    assert uuid in [found.uuid for found in blockers(site.db, "r0034")]
+
+    power(site, uuid, *kinds)
+    assert site.instance(uuid).pending_hardware == {}
+    assert uuid not in [found.uuid for found in blockers(site.db, "r0034")]
+
+
+@pytest.mark.parametrize(("present", "pending"), [("sata", "virtio"), ("virtio", "sata")])
+def test_migration_needs_the_present_and_the_pending_devices(site, present, pending):
+    (uuid,) = site.fill(1, virtual_hardware={"disk_bus": present})
+    update(site, uuid, disk_bus=pending)
+    lack(site, Feature.SATA, *OTHERS)
+
+    refusal = migrate_instance(site.context, site.instance(uuid), None)
+
+    assert refusal.counts["features"] == {"no_device": 3}
+
+
+def test_evacuation_needs_only_the_pending_devices(site):
+    (uuid,) = site.fill(1, virtual_hardware=SATA)
+    update(site, uuid, disk_bus="virtio")
+    lack(site, Feature.SATA, *OTHERS)
+
+    site.run(site.evacuate(rebuild=True))
+
+    assert site.instance(uuid).node in OTHERS
+    assert site.instance(uuid).pending_hardware == {}
+
+
+def test_moving_or_sleeping_guest_keeps_its_devices(site):
+    moving, sleeping = site.fill(2)
+    migrate_instance(site.context, site.instance(moving), None)
+    execute(site.db, f"UPDATE instances SET state = 'stopped', sleeping = 1 WHERE uuid = '{sleeping}'")
+
+    with pytest.raises(Conflict, match="is being moved"):
+        update(site, moving, **SATA)
+    with pytest.raises(Conflict, match=r"sleeps.*start it first"):
+        update(site, sleeping, **SATA)
+
+
+def test_fork_is_refused_on_a_node_that_has_lost_swtpm(site):
+    (uuid,) = site.fill(1, virtual_hardware={"firmware": "uefi", "tpm": True})
+    lack(site, Feature.TPM, "n1")
+
+    with pytest.raises(Conflict, match="swtpm"):
+        forked(site, uuid)
+
+
+def test_fork_copy_and_recreated_guest_keep_a_choice_against_the_default_of_their_system(site):
+    chosen = {"os": "windows", "clock": "utc", "disk_bus": "virtio", "seed": True, "firmware": "secure", "tpm": True}
+    (uuid,) = site.fill(1, virtual_hardware=chosen)
+    original = site.instance(uuid).virtual_hardware
+    snapshot = taken(site, uuid, "installed")
+
+    fork = forked(site, uuid)
+    site.work()
+    copy = site.create("copy", snapshot="installed")
+    named = site.create("named", snapshot="installed", virtual_hardware={"os": "windows"})
+    delete_instance(site.context, uuid, None)
+    site.work()
+    again = recreate(site.context, snapshot, is_admin=True).created
+
+    for made in (fork, copy, named, again):
+        assert site.instance(made.uuid).virtual_hardware.stored() == original.stored()
+
+
+@pytest.mark.parametrize(("booted", "tried"), [("sata", "virtio"), ("virtio", "sata")])
+def test_restore_brings_back_the_bus_with_which_the_disk_had_booted(site, booted, tried):
+    (uuid,) = site.fill(1, virtual_hardware={"disk_bus": booted, "serial": "1"})
+    request = site.instance(uuid).request
+    update(site, uuid, disk_bus=tried)
+    taken(site, uuid, "before")
+    power(site, uuid, "reboot", "stop")
+
+    accepted = restore_instance(site.context, uuid, None, "before")
+    site.work()
+
+    assert f"disk_bus={booted}" in accepted.warnings[-1]
+    assert site.instance(uuid).request == request
+    assert site.instance(uuid).pending_hardware == {}
+
+
+def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):
+    site.fill(1, virtual_hardware=SATA)
+    (domain,) = site.driver("n1").domains()
+    uuid = site.context.new_uuid()
+    request = {**domain.request, "virtual_hardware": {"nic_model": "vmxnet3"}}
+    put(site, "n2", replace(domain, uuid=uuid, name="other", request=request))
+
+    list(ledger_rebuild.rebuild(site.context, domain_audit.audit(site.context), "test", dry_run=False))
+
+    assert site.instance(uuid).pending_hardware == {"disk_bus": "virtio", "nic_model": "vmxnet3"}
+    assert Feature.SATA in site.instance(uuid).guest["features"]
