@@ -32,8 +32,8 @@ class ValueBody(StrictModel):
 class _NewTags(InstanceUpdate):
     """Replaces all tags under the locks of the update. Removing those of an earlier read would race with others."""
 
-    def applied_to(self, stored: StoredRequest) -> StoredRequest:
-        return super().applied_to({**stored, "tags": {}})
+    def applied_to(self, stored: StoredRequest, reset_id: str = "") -> StoredRequest:
+        return super().applied_to({**stored, "tags": {}}, reset_id)
 
 
 def _change(ctx: Context, caller: Caller, uuid: str, key: str, value: Any) -> Response:

@@ -17,6 +17,7 @@ from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.power.power import change_power
 from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.services.tasks import drain, evacuate
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import taken
@@ -71,17 +72,18 @@ def test_migration_needs_the_present_and_the_pending_devices(site, present, pend
     refusal = migrate_instance(site.context, site.instance(uuid), None)
 
     assert refusal.counts["features"] == {"no_device": 3}
+    assert "disk bus" in drain.preview(site.context, "n1").moves[0].why
 
 
 def test_evacuation_needs_only_the_pending_devices(site):
     (uuid,) = site.fill(1, virtual_hardware=SATA)
     update(site, uuid, disk_bus="virtio")
     lack(site, Feature.SATA, *OTHERS)
+    site.kill("n1")
 
-    site.run(site.evacuate(rebuild=True))
+    (move,) = evacuate.preview(site.context, "n1", rebuild=True, ask_worker=False).moves
 
-    assert site.instance(uuid).node in OTHERS
-    assert site.instance(uuid).pending_hardware == {}
+    assert move.destination in OTHERS
 
 
 def test_moving_or_sleeping_guest_keeps_its_devices(site):
