@@ -59,7 +59,7 @@ def as_restored(
     record = VirtualHardware.of(request)
     original = record if saved is None else VirtualHardware.of(saved)
     chosen = original.firmware if original.disk_firmware is firmware else GuestFirmware(firmware)
-    is_implied = record.firmware is None and chosen == present_firmware
+    is_implied = record.firmware is None and chosen is GuestFirmware(present_firmware)
     return _with_boot_devices(request, original.model_copy(update={"firmware": None if is_implied else chosen}))
 
 
