@@ -173,7 +173,7 @@ def update(
 
 def rename(conn: Connection, instance: InstanceView, name: str, by: str) -> None:
     """The caller has locked the namespace and the instance."""
-    result = _changed(instance, InstanceUpdate(name=name), None)
+    result = _changed(instance, InstanceUpdate(name=name), None, reset_id="")
     if result.changed:
         _write(conn, result, _events(result, by))
         RAISE_GENERATION.run(conn, nodes=[instance.node_id])  # against the lock order, but a deadlock repeats the work
