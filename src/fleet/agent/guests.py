@@ -20,7 +20,7 @@ from fleet.model.features import Feature
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations.engine.guest_facts import SEED_OFFSET, facts_of
+from fleet.services.operations.engine.guest_facts import BOARD, SEED_OFFSET, facts_of
 from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors
 
@@ -277,9 +277,8 @@ class GuestWatcher:
 
 def _lacks_only_newer_facts(stored: Mapping[str, Any], reported: Mapping[str, Any]) -> bool:
     """compat(0.4.0): an earlier API drops what it does not know, and would get a call for each guest at each poll."""
-    newer_facts = {
-        name: reported[name] for name in (SEED_OFFSET, "io_thread", "networks", "virtual_hardware") if name in reported
-    }
+    newer_names = (SEED_OFFSET, BOARD, "io_thread", "networks", "virtual_hardware")
+    newer_facts = {name: reported[name] for name in newer_names if name in reported}
     lacking = set(reported.get("features", ())).symmetric_difference(stored.get("features", ()))
     if not lacking <= {Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID}:
         return False

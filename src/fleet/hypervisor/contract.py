@@ -19,6 +19,7 @@ from typing import Final, Protocol, Self
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.copy import ReadableDisk
+from fleet.model.board import FIRST_BOARD_VERSION
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
@@ -84,6 +85,8 @@ class DomainSpec(HasRecord):
     seed_utc_offset_seconds: int | None = None  # of the dates in its seed; compat(0.3.0): None is the node's own zone
     machine: str = ""  # a versioned machine type; empty: the node's newest
     cpu_model: str = "host-model"
+    board_version: int = FIRST_BOARD_VERSION
+    virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
     panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
     request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
     revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
@@ -196,6 +199,8 @@ class GuestInfo:
     features: tuple[str, ...] = ()  # what its domain needs of any other node; values of `Feature`
     cpu_features: tuple[str, ...] = ()  # what a migration needs of the other node; see `model/cpu_features.py`
     panic_device: bool = False
+    board_version: int = FIRST_BOARD_VERSION
+    sata_disks: tuple[str, ...] = ()  # by name
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
     macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
@@ -349,9 +354,9 @@ class Hypervisor(Protocol):
         """Like `start` for a guest that is off, but this one boot tries drive 1 first. REFUSED if that is empty."""
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
-        """Give a guest that is off the tablet, the drives and the discs of `spec`. Any other is left as it is.
+        """Give a guest that is off the virtual hardware and the discs of `spec`. Any other is left as it is.
 
-        Return whether it has that tablet and those drives. A disc that is missing at a start leaves its drive empty.
+        Return whether it has that hardware. A disc that is missing at a start leaves its drive empty.
         """
         return True
 

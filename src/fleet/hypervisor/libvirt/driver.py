@@ -59,6 +59,7 @@ from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
+from fleet.hypervisor.libvirt.hardware.device_models import device_features
 from fleet.hypervisor.libvirt.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
@@ -219,6 +220,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
             features += [Feature.REVIVE, Feature.DRIVES, Feature.SCREEN]
+            features += device_features(host)
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
             features.append(Feature.DISK_LIMITS)
@@ -556,6 +558,8 @@ class LibvirtHypervisor(Hypervisor):
                 info,
                 cpu_features=self._cpu_features.of_guest(domain),
                 panic_device=known.has_panic_device,
+                board_version=known.board_version,
+                sata_disks=known.sata_disks,
                 networks=tuple(one.name for one in networks if one is not None),
                 io_thread=known.is_tunable and self._link.host(domain.connect()).has_safe_io_thread,
             )

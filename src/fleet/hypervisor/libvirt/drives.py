@@ -1,4 +1,4 @@
-"""The part of the libvirt driver that gives an existing guest its tablet, its drives and its discs.
+"""The part of the libvirt driver that gives an existing guest its virtual hardware and its discs.
 
 | the guest             | `put_virtual_hardware` | `change_disc`                                   |
 |-----------------------|------------------------|-------------------------------------------------|
@@ -21,6 +21,7 @@ from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.changes import is_saved
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
+from fleet.hypervisor.libvirt.xml.guest_devices import has_guest_devices, put_guest_devices
 from fleet.hypervisor.libvirt.xml.virtual_hardware import (
     ColdDevices,
     cold_devices_in,
@@ -44,7 +45,8 @@ class GuestDrives:
             if not domain.isActive():
                 return self._new_definition(domain, spec) is None
             wanted = ColdDevices(tablet=spec.virtual_hardware.tablet, drives=spec.virtual_hardware.drives)
-            return cold_devices_in(_live(domain)) == wanted
+            live = _live(domain)
+            return cold_devices_in(live) == wanted and has_guest_devices(live, spec.virtual_hardware)
 
         def put(domain: Any) -> bool:
             if domain.isActive() or domain.hasManagedSaveImage():
@@ -106,7 +108,10 @@ class GuestDrives:
         stored = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
         before = ET.tostring(stored)
         discs = self.images.disc_paths(spec.discs)
-        put_virtual_hardware(stored, spec.virtual_hardware, discs, self.link.host(domain.connect()))
+        host = self.link.host(domain.connect())
+        put_virtual_hardware(stored, spec.virtual_hardware, discs, host)
+        if not domain.isActive():  # both definitions of a running guest must have the same targets for its disks
+            put_guest_devices(stored, spec.virtual_hardware, host)
         if ET.tostring(stored) == before:
             return None
         [devices] = stored.findall("devices")

@@ -45,6 +45,9 @@ class Host:
     has_safe_io_thread: bool = False
     has_vnc: bool = False
     has_virtio_video: bool = False
+    has_sata: bool = False
+    has_generation_id: bool = False
+    emulator: str = ""  # the path of QEMU
     qemu_user: QemuUser | None = None  # None: QEMU runs as libvirtd's own, unprivileged user
 
 
@@ -85,6 +88,9 @@ def read_host(connection: Any, guest_arch: str = "") -> Host:
         has_safe_io_thread=hypervisor_version >= IO_THREAD_SINCE_QEMU,
         has_vnc=offer.find("devices/graphics/enum[@name='type'][value='vnc']") is not None,
         has_virtio_video=offer.find("devices/video/enum[@name='modelType'][value='virtio']") is not None,
+        has_sata=offer.find("devices/disk/enum[@name='bus'][value='sata']") is not None,
+        has_generation_id=offer.find("features/genid[@supported='yes']") is not None,
+        emulator=offer.findtext("path", ""),
         qemu_user=None if owner is None else QemuUser(int(owner[1]), int(owner[2])),
         domain_type=domain_type,
         arch=arch,

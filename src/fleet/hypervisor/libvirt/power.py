@@ -12,6 +12,7 @@ from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.guest.pause import expiry_of_pause
+from fleet.hypervisor.libvirt.guest.shutdown import ShutdownRequests
 from fleet.hypervisor.libvirt.host import TEST
 from fleet.model import power_limits
 from fleet.model.domain import DomainState
@@ -118,6 +119,7 @@ def stop(
     grace: Grace,
 ) -> None:
     domain_id: int | None = None
+    requests = ShutdownRequests(link=link, grace_seconds=grace.seconds)
 
     def state_of(domain: Any) -> DomainState | None:
         """None: the guest has stopped. A new id means that it was started again since."""
@@ -130,23 +132,23 @@ def stop(
         domain_id = domain.ID()
         return state
 
-    def press(domain: Any) -> DomainState | None:
+    def ask(domain: Any) -> DomainState | None:
         state = state_of(domain)
         if state is DomainState.RUNNING:
-            _press_power_button(link, domain)
+            requests.ask_to_stop(domain)
         return state
 
     def cut(domain: Any) -> None:
         if state_of(domain) is not None:
             destroy(link.libvirt, domain)
 
-    # Only the button takes the guest's lane, so a process that hangs can still be ended.
+    # Only the request takes the guest's lane, so a process that hangs can still be ended.
     if not force:
         managed_save.restore(link, uuid, prepare)
         deadline = time.monotonic() + grace.seconds
         while time.monotonic() < deadline:
             seen = link.events[uuid]
-            state = link.on_domain(uuid, press, DESTROY_SECONDS, lane=Lane.GUEST, cancelled=cancelled)
+            state = link.on_domain(uuid, ask, DESTROY_SECONDS, lane=Lane.GUEST, cancelled=cancelled)
             if state in {None, DomainState.CRASHED}:
                 break
             _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
@@ -161,14 +163,6 @@ def stop(
     link.changed(uuid)
 
 
-def _press_power_button(link: LibvirtConnection, domain: Any) -> None:
-    try:
-        domain.shutdownFlags(link.qemu_flags(link.libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
-    except link.libvirt.libvirtError:
-        if domain_state(*domain.state()) is DomainState.RUNNING:  # else it has just obeyed an earlier press
-            raise
-
-
 def needs_new_process(domain: Any) -> bool:
     """In the same process, a ballooned guest would reboot with all its memory."""
     return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
@@ -176,16 +170,17 @@ def needs_new_process(domain: Any) -> bool:
 
 def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled, grace: Grace) -> None:
     deadline = time.monotonic() + grace.seconds
+    requests = ShutdownRequests(link=link, grace_seconds=grace.seconds)
 
-    def press(connection: Any) -> bool:
+    def ask(connection: Any) -> bool:
         """Return whether the reboot is complete."""
         domain = link.find(connection, uuid)
         if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
             raise refused(f"domain {uuid} does not run")
-        domain.reboot(link.qemu_flags(link.libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
+        requests.ask_to_reboot(domain)
         return link.host(connection).domain_type == TEST
 
-    # A power event means that the guest has restarted; another press would restart it twice.
+    # A power event means that the guest has restarted; another request would restart it twice.
     power_events = link.power_events[uuid]
     seen = link.events[uuid]
     while link.power_events[uuid] == power_events:
@@ -193,7 +188,7 @@ def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled, gr
             grace.before_cut(CutCause.TIMEOUT)
             link.on_domain(uuid, lambda domain: domain.reset(), lane=Lane.GUEST, cancelled=cancelled)
             return
-        if link.call(press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
+        if link.call(ask, DESTROY_SECONDS, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
             return
         _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
         seen = link.events[uuid]

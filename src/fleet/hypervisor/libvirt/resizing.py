@@ -17,7 +17,7 @@ from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
-from fleet.hypervisor.libvirt.xml.disks import ROOT_TARGET
+from fleet.hypervisor.libvirt.xml.disks import root_target
 from fleet.hypervisor.libvirt.xml.domain import STATS_SECONDS, can_unplug_vcpus, read_definition, set_next_size
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, metadata_of
 from fleet.hypervisor.libvirt.xml.hardware import gpus_in, put_hardware
@@ -38,7 +38,9 @@ _log = get_logger(__name__)
 
 
 def read_sizes(link: LibvirtConnection, domain: Any, root_bytes: int | None = None) -> GuestSizes:
-    disk_gb = whole_gb(domain.blockInfo(ROOT_TARGET)[0] if root_bytes is None else root_bytes)
+    if root_bytes is None:
+        root_bytes = domain.blockInfo(root_target(disk_changes.live_tree(domain)))[0]
+    disk_gb = whole_gb(root_bytes)
 
     def size(xml: str) -> Size:
         defined = read_definition(xml).domain

@@ -35,6 +35,7 @@ from fleet.services.base.features import feature_refusal
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
 from fleet.services.operations.snapshots.restore_choice import in_words
+from fleet.services.scheduling import machine_choice
 from fleet.services.scheduling.reschedule import original_request
 
 
@@ -207,7 +208,8 @@ def may_keep_charge(instance: InstanceView, node: NodeView) -> bool:
 def request_for(ctx: Context, instance: InstanceView, choice: Choice) -> PlacementRequest:
     """To the stages, a revival is a create with the instance's present sizes."""
     body = original_request(ctx, instance.without_pin()) | instance.size._asdict()
-    body.pop("machine", None)  # the new domain gets a type that its node has
+    if not machine_choice.is_fixed(instance):
+        body.pop("machine", None)  # the new domain gets a type that its node has
     names = [node.name for node in choice.nodes]
     if names == [instance.node]:  # its neighbours may not be back yet
         body |= {"placement": {}, "placement_rules": [], "affinity": None, "metadata": None}

@@ -3,6 +3,7 @@
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import machine_types
 from fleet.model.features import Feature
+from fleet.model.guest_devices import GuestOs
 from fleet.model.node import Offer
 from fleet.services.base.context import Context
 
@@ -15,9 +16,16 @@ def for_new_domain(ctx: Context, present: str, node_id: int) -> str:
     return _choose(ctx, set(offered)) or ""
 
 
+def is_fixed(instance: InstanceView) -> bool:
+    """On another type, Windows takes its network cards for new ones, and loses their settings."""
+    return instance.virtual_hardware.os is GuestOs.WINDOWS
+
+
 def may_change(ctx: Context, instance: InstanceView) -> bool:
     """Whether a migration can give the guest another type. Memory fits only the type that it was made on."""
-    return instance.is_off and Feature.MACHINE_CHANGE in _offer_of(ctx, instance.node_id).features
+    if not instance.is_off or is_fixed(instance):
+        return False
+    return Feature.MACHINE_CHANGE in _offer_of(ctx, instance.node_id).features
 
 
 def for_migration(ctx: Context, instance: InstanceView, destination: int) -> str | None:

@@ -213,7 +213,8 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
         placement.pop("node", None)  # a pin applies only while the instance stays on that node
     hardware = Assignment.of(current.charge.holdings)
     has_gpus = current.charge.gpus.count > 0
-    if "machine" in body and (reason is Reason.EVACUATE or machine_choice.may_change(ctx, current.instance)):
+    gets_any_machine = reason is Reason.EVACUATE and not machine_choice.is_fixed(current.instance)
+    if "machine" in body and (gets_any_machine or machine_choice.may_change(ctx, current.instance)):
         del body["machine"]
     if hardware.groups:
         body["device_names"] = hardware.device_names

@@ -21,6 +21,7 @@ from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.host import has_room_for_native_io
 from fleet.hypervisor.libvirt.rate_limits import confirm_disks
+from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata
 from fleet.hypervisor.libvirt.xml.disk_ports import has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
     DefinedDisk,
@@ -82,6 +83,7 @@ def attach(lib: Any, domain: Any, storage: GuestStorage) -> tuple[str, ...]:
         element = element_of(stored_tree(lib, domain), defined.name)
         if element is not None:
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
+            find_or_add(element, "target").set("bus", "virtio")  # a rescue system gets even the disks of SATA so
             find_or_add(element, "serial").text = defined.name  # a rescue system finds the root disk by it
             if is_tunable(live):
                 tune_disk(element, io_thread=uses_io_thread(live), native_io=has_room_for_native_io())
@@ -109,6 +111,8 @@ def ask_to_release(lib: Any, domain: Any, name: str) -> str | None:
     element = element_of(live_tree(domain), name)
     if element is None or not domain.isActive():
         return None
+    if is_on_sata(element):
+        raise disk_in_use(name, "a disk on SATA cannot be unplugged; stop the guest first")
     if domain.state()[0] != lib.VIR_DOMAIN_RUNNING:  # it would obey at some later time
         raise disk_in_use(name, "it is paused; start or stop it first")
     try:

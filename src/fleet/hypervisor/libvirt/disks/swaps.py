@@ -4,11 +4,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.xml.board import renew_generation_id
+from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata, move_to_sata
 from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.hypervisor.libvirt.xml.firmware import put_smm
@@ -19,6 +21,8 @@ from fleet.storage.markers import marker_key
 from fleet.storage.pool import STAGING_PREFIX
 from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
 from fleet.telemetry import get_logger
+
+_KEPT_IN_OS: Final = frozenset({"type", "smbios"})
 
 _log = get_logger(__name__)
 
@@ -131,14 +135,19 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]
         [system] = kept.findall("os")
         [wanted_system] = wanted.findall("os")
         system.attrib = wanted_system.attrib
-        system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
+        kept_parts = [part for part in system if part.tag in _KEPT_IN_OS]
+        system[:] = [*kept_parts, *(part for part in wanted_system if part.tag not in _KEPT_IN_OS)]
         put_smm(kept)
         metadata_of(kept).update({name: metadata_of(wanted)[name] for name in ("image_sha256", "own_disk")})
 
     for disk in disks:
+        is_missing = element_of(kept, disk.name) is None
         put_disk(kept, disk, volumes[disk.name])
+        if is_missing and is_on_sata(element_of(kept, ROOT)):  # the guest may have no driver for virtio
+            move_to_sata(kept, disk.name)
         element = element_of(kept, disk.name)
         assert element is not None
         set_volume(element, volumes[disk.name])
 
+    renew_generation_id(kept)
     return ET.tostring(kept, encoding="unicode")

@@ -29,6 +29,10 @@ _CONNECTED_AGENT: Final = "devices/channel/target[@name='org.qemu.guest_agent.0'
 _log = get_logger(__name__)
 
 
+def has_connected_agent(domain: Any) -> bool:
+    return ET.fromstring(domain.XMLDesc(0)).find(_CONNECTED_AGENT) is not None  # noqa: S314 - libvirt wrote it
+
+
 @dataclass(frozen=True, slots=True)
 class GuestFreeze:
     link: LibvirtConnection
@@ -47,8 +51,7 @@ class GuestFreeze:
     def during(self, domain: Any, action: Callable[[], object]) -> bool:
         """Run `action` inside a call to libvirt. Return whether the guest was frozen from its start to its end."""
         is_running = domain.state()[0] == self.link.libvirt.VIR_DOMAIN_RUNNING
-        agent = ET.fromstring(domain.XMLDesc(0)).find(_CONNECTED_AGENT)  # noqa: S314 - libvirt wrote it
-        if not is_running or agent is None or self.may_be_frozen:
+        if not is_running or not has_connected_agent(domain) or self.may_be_frozen:
             action()
             return False
         is_overdue = threading.Event()

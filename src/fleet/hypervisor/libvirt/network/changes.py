@@ -21,6 +21,7 @@ from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of
+from fleet.hypervisor.libvirt.xml.guest_devices import applied_devices
 from fleet.hypervisor.libvirt.xml.interfaces import (
     DIGEST,
     NEW_MACHINE_ID,
@@ -94,7 +95,7 @@ class NetworkChanges:
             own[DIGEST] = digest_of(interfaces)
         filters.define_for(domain.connect(), record.request)
         devices = find_or_add(stored, "devices")
-        put_interfaces(devices, interfaces, networks, PORTABLE_SEED_VERSION)
+        put_interfaces(devices, interfaces, networks, PORTABLE_SEED_VERSION, applied_devices(own).nic_model)
         put_limits(stored)
         keep_spare_ports(devices)
         own[REVISION] = str(revision)

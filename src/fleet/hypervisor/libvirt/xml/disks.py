@@ -1,6 +1,7 @@
 """The disks of fleet's guests in libvirt's domain XML.
 
 The metadata lists each disk with its size and pool. A data disk's element has its name as the serial.
+The root disk's element has an alias on SATA (`disk_bus.py`), and the first target on virtio.
 """
 
 import json
@@ -15,6 +16,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json, with_root
+from fleet.model.driver_errors import refused
 from fleet.storage.volume import Volume
 
 ROOT_TARGET: Final = "vda"
@@ -128,9 +130,27 @@ def location_in(element: ET.Element) -> str:
     return _attribute(element, "source", "file") or _attribute(element, "source", "name")
 
 
+def alias_of(name: str) -> str:
+    return f"ua-fleet-disk-{name}"
+
+
+def free_target(domain: ET.Element, targets: Iterable[str]) -> str:
+    taken = {target.get("dev") for target in domain.iterfind("devices/disk/target")}
+    for target in targets:
+        if target not in taken:
+            return target
+    raise refused("devices that were added to the guest's definition leave no room for its disks")
+
+
+def root_target(domain: ET.Element) -> str:
+    root = element_of(domain, ROOT)
+    return ROOT_TARGET if root is None else _attribute(root, "target", "dev")
+
+
 def element_of(domain: ET.Element, name: str) -> ET.Element | None:
     if name == ROOT:
-        return domain.find(f"devices/disk/target[@dev='{ROOT_TARGET}']/..")
+        on_sata = domain.find(f"devices/disk/alias[@name='{alias_of(ROOT)}']/..")
+        return domain.find(f"devices/disk/target[@dev='{ROOT_TARGET}']/..") if on_sata is None else on_sata
     return next((disk for disk in domain.iterfind("devices/disk") if disk.findtext("serial") == name), None)
 
 
@@ -167,9 +187,7 @@ def put_disk(domain: ET.Element, disk: Disk, volume: Volume) -> None:
     disks = {listed.name: listed for listed in listed_disks(metadata)} | {disk.name: disk}
     list_disks(metadata, disks.values())
     if element_of(domain, disk.name) is None:
-        taken = {target.get("dev") for target in domain.iterfind("devices/disk/target")}
-        free = next(target for target in DATA_TARGETS if target not in taken)
-        defined = DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=free)
+        defined = DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=free_target(domain, DATA_TARGETS))
         [devices] = domain.findall("devices")
         devices.append(disk_element(defined))
         put_limits(domain)

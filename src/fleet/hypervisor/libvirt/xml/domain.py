@@ -13,7 +13,9 @@ from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml import hardware as hardware_xml
 from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
+from fleet.hypervisor.libvirt.xml.board import board_version_in, put_newest_board
 from fleet.hypervisor.libvirt.xml.device_ports import ports_in
+from fleet.hypervisor.libvirt.xml.disk_bus import sata_disks_in
 from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
     DefinedDisk,
@@ -26,6 +28,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 from fleet.hypervisor.libvirt.xml.display import add_display
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles, add_uefi, put_smm
+from fleet.hypervisor.libvirt.xml.guest_devices import put_guest_devices
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
     DIGEST,
@@ -42,6 +45,7 @@ from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
+from fleet.model.board import BOARD_VERSION
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.interfaces import Interface
@@ -72,6 +76,8 @@ class ParsedDomain:
     next_cpus: int  # 0: never resized
     machine: str
     has_panic_device: bool
+    board_version: int
+    sata_disks: tuple[str, ...]
     is_tunable: bool
     is_rescue: bool
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
@@ -143,6 +149,9 @@ def domain_xml(
     _add_devices(devices, spec, files, networks)
     add_display(devices, host)
     put_virtual_hardware(domain, spec.virtual_hardware, files.discs, host)
+    put_guest_devices(domain, spec.virtual_hardware, host, spec.virtio_disks)
+    if spec.board_version >= BOARD_VERSION:
+        put_newest_board(domain, host)
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
     put_smm(domain)
     put_address_bits(domain, host)
@@ -311,6 +320,8 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         next_cpus=next_cpus,
         machine="" if kind is None else kind.get("machine", ""),
         has_panic_device=domain.find("devices/panic") is not None,
+        board_version=board_version_in(metadata),
+        sata_disks=sata_disks_in(domain),
         is_tunable=is_tunable(domain),
         is_rescue=RESCUE_MARK in metadata,
         networks=tuple(

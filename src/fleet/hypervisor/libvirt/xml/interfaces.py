@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, remove
 from fleet.hypervisor.libvirt.xml.filters import put_filter
+from fleet.model.guest_devices import NicModel
 from fleet.model.interfaces import Interface
 from fleet.model.network import NetworkKind, NodeNetwork
 
@@ -32,7 +33,11 @@ class Attachment(NamedTuple):
 
 
 def put_interfaces(
-    devices: ET.Element, interfaces: Sequence[Interface], networks: Sequence[NodeNetwork], seed_version: int
+    devices: ET.Element,
+    interfaces: Sequence[Interface],
+    networks: Sequence[NodeNetwork],
+    seed_version: int,
+    model: NicModel = NicModel.VIRTIO,
 ) -> None:
     """An interface that stays keeps its element, and so its PCI address."""
     present = by_mac(devices)
@@ -43,7 +48,7 @@ def put_interfaces(
             element = add(devices, "interface")
             add(element, "mac", address=interface.mac)
             attach(element, network.kind, network.source)
-            add(element, "model", type="virtio")
+            add(element, "model", type=model.value)
             add(element, "rom", enabled="no")
         else:
             devices.append(element)

@@ -4,12 +4,15 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, SEED_TARGET, element_of, seed_element, set_volume
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, add_boot, rescue_metadata
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.firmware import put_smm
+from fleet.hypervisor.libvirt.xml.guest_devices import put_nic_model
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
+from fleet.model.guest_devices import NicModel
 from fleet.model.rescue import Rescue
 from fleet.storage.volume import Volume
 
@@ -17,7 +20,10 @@ RESCUE_TARGET: Final = DATA_TARGETS[-1]  # the own disks keep their targets
 
 
 def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, rescue: Rescue) -> str:
-    """Return a definition without the guest's disks and drives. The volume gets the root disk's address and limits."""
+    """Return a definition without the guest's disks and drives. The volume gets the root disk's address and limits.
+
+    All its devices are virtio, and its clock is in UTC, as a cloud image expects.
+    """
     domain = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
     metadata_of(domain).update(rescue_metadata(rescue))
     disk = element_of(domain, ROOT)
@@ -29,7 +35,10 @@ def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, r
         seed = seed_element(files.seed)
         new_ports += 1
     set_volume(disk, volume)
-    find_or_add(disk, "target").set("dev", RESCUE_TARGET)
+    if is_on_sata(disk):
+        remove(disk, "address", "alias")
+        new_ports += 1
+    find_or_add(disk, "target").attrib = {"dev": RESCUE_TARGET, "bus": "virtio"}
     remove(seed, "source")
     add(seed, "source", file=str(files.seed))
     remove(domain, "devices/disk")
@@ -38,6 +47,9 @@ def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, r
     if devices.find("controller[@model='pcie-root']") is not None:
         for _ in range(new_ports):
             add(devices, "controller", type="pci", model="pcie-root-port")
+
+    put_nic_model(domain, NicModel.VIRTIO)
+    find_or_add(domain, "clock").attrib = {"offset": "utc"}
 
     [system] = domain.findall("os")
     system.attrib.pop("firmware", None)

@@ -1,6 +1,7 @@
 """What only a guest's live definition has: disks on the I/O thread, native I/O, network queues (ADR 52), MTUs and VNC.
 
-Each start derives these from the guest's size and its host. A migration and saved memory keep them.
+It also has the one socket of `board.py`. Each start derives these from the guest's size and its host. A migration and
+saved memory keep them.
 """
 
 from typing import Final
@@ -8,6 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.network.mtu import put_mtu
+from fleet.hypervisor.libvirt.xml.board import drop_one_socket, put_one_socket
 from fleet.hypervisor.libvirt.xml.display import add_vnc, can_take_vnc
 from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
@@ -31,9 +33,11 @@ def tuned_xml(stored_xml: str, host: Host, *, native_io: bool) -> str | None:
     if not is_tunable(domain):
         has_limits = any(limits_in(metadata_of(domain)))
         return ET.tostring(domain, encoding="unicode") if has_limits or gets_vnc else None
-    for disk in domain.iterfind("devices/disk/target[@bus='virtio']/.."):
-        if disk.find("readonly") is None:
-            tune_disk(disk, io_thread=host.has_safe_io_thread, native_io=native_io)
+    put_one_socket(domain)
+    for bus, io_thread in (("virtio", host.has_safe_io_thread), ("sata", False)):  # QEMU's SATA has no I/O thread
+        for disk in domain.iterfind(f"devices/disk/target[@bus='{bus}']/.."):
+            if disk.find("readonly") is None:
+                tune_disk(disk, io_thread=io_thread, native_io=native_io)
     if host.qemu_user is not None:  # an unprivileged libvirtd cannot set the MTU of a tap
         for interface in domain.iterfind("devices/interface"):
             put_mtu(interface)
@@ -70,6 +74,7 @@ def untuned_xml(live_xml: str) -> str:
     """Return the definition to store for a new guest that has only a live one."""
     domain = ET.fromstring(live_xml)  # noqa: S314 - libvirt wrote it
     remove(domain, "devices/interface/mtu", "devices/graphics")
+    drop_one_socket(domain)
     for driver in domain.iterfind("devices/*/driver"):
         for name in ("iothread", "io", "queues"):
             driver.attrib.pop(name, None)

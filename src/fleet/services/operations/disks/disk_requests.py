@@ -29,6 +29,7 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.disks.data_disks import DEADLINE_SECONDS
 from fleet.services.operations.engine import awaited_copies
+from fleet.services.operations.engine.guest_facts import SATA_DISKS
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, submit
 from fleet.services.operations.obstacles import When
 from fleet.services.scheduling.disk_admission import admit_disks
@@ -167,6 +168,7 @@ def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -
         kind = OperationKind.ADD_DISK
     elif isinstance(wanted, RemoveDisk):
         present = _data_disk(instance, wanted.name)
+        _require_unpluggable(instance, present.name, queue)
         change = DiskChange(present, present.size_gb)
         kind = OperationKind.REMOVE_DISK
     else:
@@ -237,6 +239,13 @@ def _data_disk(instance: InstanceView, name: str) -> Disk:
         advice = suggestion(name, disks) or f"; it has {', '.join(disks) or 'none'}"
         raise NotFound(f"instance {instance.name} has no data disk {shown(name)}{advice}", missing="disk")
     return disks[name]
+
+
+def _require_unpluggable(instance: InstanceView, name: str, queue: Sequence[OperationView]) -> None:
+    """Behind other work, such as a stop, only the node can tell."""
+    if name in instance.guest.get(SATA_DISKS, ()) and not instance.is_off and not queue:
+        stop = f"`fleet instance stop {qualified(instance.namespace, instance.name)}`"
+        raise Conflict(f"disk {name} is on SATA, so it cannot be unplugged; stop the guest first, with {stop}")
 
 
 def _has_real_process(db: Database, instance: InstanceView) -> bool:

@@ -28,8 +28,10 @@ from fleet.services.operations.creation.addresses import (
 )
 from fleet.services.operations.engine.guest_facts import (
     SEED_OFFSET,
+    board_version_of,
     firmware_of,
     has_own_disk,
+    virtio_disks_of,
 )
 from fleet.services.operations.engine.held_operation import HeldOperation
 from fleet.services.operations.moves import moved_networks
@@ -110,6 +112,8 @@ def definition_of(
         host_name=instance.guest.get("host_name") or instance.request.get("identity", {}).get("host_name", ""),
         seed_utc_offset_seconds=instance.guest.get(SEED_OFFSET, 0 if is_new else None),
         machine=machine,
+        board_version=board_version_of(instance),
+        virtio_disks=virtio_disks_of(disk_of or instance),
         panic_device=not instance.lacks_panic_device,
         cpu_model=operation.ctx.configuration().cpu_model,
     )

@@ -6,6 +6,8 @@ from typing import Any, Final
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features, present_hardware
+from fleet.model.board import BOARD_VERSION, FIRST_BOARD_VERSION
+from fleet.model.disks import ROOT
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
@@ -14,6 +16,8 @@ from fleet.model.network import NETWORKS_MAX
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
+BOARD: Final = "board_version"  # a fact
+SATA_DISKS: Final = "sata_disks"  # a fact
 UTC_OFFSET_SECONDS_MAX: Final = 86_400
 
 
@@ -30,6 +34,19 @@ def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
     if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
         return Firmware.BIOS
     return instance.virtual_hardware.disk_firmware or (image.firmware if image else Firmware.BIOS)
+
+
+def board_version_of(instance: InstanceView) -> int:
+    """A guest that no node has reported is new."""
+    is_reported = "machine" in instance.guest or "macs" in instance.guest
+    version: int = instance.guest.get(BOARD, FIRST_BOARD_VERSION if is_reported else BOARD_VERSION)
+    return version
+
+
+def virtio_disks_of(instance: InstanceView) -> tuple[str, ...]:
+    """Return the data disks that were added to a guest on SATA."""
+    on_sata = instance.guest.get(SATA_DISKS, ())
+    return tuple(disk.name for disk in instance.data_disks if disk.name not in on_sata) if ROOT in on_sata else ()
 
 
 def facts_with_disk(facts: Mapping[str, Any], *, own_disk: bool) -> Mapping[str, Any]:
@@ -69,6 +86,10 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
     if guest.panic_device:
         facts["panic_device"] = True
+    if guest.board_version > FIRST_BOARD_VERSION:
+        facts[BOARD] = guest.board_version
+    if guest.sata_disks:
+        facts[SATA_DISKS] = [name[:FACT_LENGTH_MAX] for name in guest.sata_disks[:FACT_LENGTH_MAX]]
     if guest.io_thread:
         facts["io_thread"] = True
     if hardware := present_hardware.as_fact(guest.virtual_hardware):
