@@ -99,7 +99,8 @@ class GuestWatcher:
                     self.driver.record_device_ports(domain.uuid)
         update.write_outdated(self.control, self.driver, self.report.guests, self._domains.values())
         for guest in self.report.guests:  # the domain of an evacuated guest has outdated variables
-            if guest.uuid in self._domains and self._domains[guest.uuid].has_uefi:
+            own = self._domains.get(guest.uuid)
+            if own is not None and (own.has_uefi or own.had_tpm):
                 with logged_errors(_log, "guest.variables_not_saved", instance_id=guest.uuid, node=self.node):
                     self.driver.save_variables(guest.uuid)
         return is_settled

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from fleet.agent import discs, update
+from fleet.agent import discs, tpm, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -66,6 +66,7 @@ def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
         attempt.driver.put_virtual_hardware(discs.fetch_or_eject(attempt, equipment.spec))
+        tpm.provide(attempt, equipment.spec)
         update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, equipment.spec.record)
 
 

@@ -215,6 +215,8 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         driver.confine_guests()
     if is_offline:
         return attempt.settle(migrate.arrived, attempt.guest(), is_offline=True)
+    with logged_errors(_log, "guest.variables_not_saved", instance_id=uuid):  # before the source removes its own
+        driver.save_variables(uuid)
     with logged_errors(_log, "console.left_behind", instance_id=uuid):
         # A simulated guest has no log, and on shared storage the log is here already.
         if driver.abilities() is not None and driver.has_own_copy(uuid):

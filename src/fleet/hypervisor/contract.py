@@ -73,6 +73,7 @@ class DomainSpec(HasRecord):
     boot: Image | None = None  # None: an empty disk, unless it has `own_disk`
     own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
     own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
+    had_tpm: bool = False  # a TPM was made for its disk, so only its owner may have another made
     discs: tuple[Image | None, ...] = ()  # by drive; None, or no entry: the drive is empty
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
@@ -180,7 +181,7 @@ class DiskCopyOut:
     """The disks of a guest as they were at one moment."""
 
     disks: Mapping[str, ReadableDisk]  # by name
-    variables: bytes | None  # of UEFI; None: the guest has none
+    variables: bytes | None = field(repr=False)  # a packed `FirmwareState`; None: the guest has none
     frozen: bool  # the guest's agent had frozen the file systems at the moment of the copy
 
 
@@ -209,6 +210,7 @@ class GuestInfo:
     seed_utc_offset_seconds: int | None = None
     io_thread: bool = False  # a start on this node puts its disks on the I/O thread
     virtual_hardware: Mapping[str, str | bool] = field(default_factory=dict)  # see `model/present_hardware.py`
+    tpm_trouble: str = ""  # a value of `TpmTrouble`
 
 
 @dataclass(frozen=True, slots=True)
@@ -645,8 +647,12 @@ class Hypervisor(Protocol):
         """End such a pause, and no other. A guest that is being copied stays paused."""
         return
 
+    def provide_tpm(self, spec: DomainSpec, *, replaces_missing: bool = False) -> None:
+        """Make the first TPM of a guest that is off. A start never makes a TPM, and this never replaces a state."""
+        return
+
     def save_variables(self, uuid: str) -> None:
-        """Keep the guest's UEFI variables where an evacuation finds them. Only for a guest that belongs here."""
+        """Keep the UEFI variables and the TPM where an evacuation finds them. Only for a guest that belongs here."""
         return
 
     def watch_variables(self, stop: Event) -> None:

@@ -119,6 +119,7 @@ class Domain(HasRecord):
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     has_uefi: bool = field(default=False, compare=False)
     present_hardware: Mapping[str, Any] = field(default_factory=dict, compare=False)  # see `model/present_hardware.py`
+    had_tpm: bool = field(default=False, compare=False)  # a state was made for it, even if the device is off now
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
     has_new_machine_id: bool = field(default=False, compare=False)  # its seed replaces the id of its original
     rescue: Rescue | None = field(default=None, compare=False)  # the one whose system it runs
@@ -174,6 +175,7 @@ class Domain(HasRecord):
         """What it needs of any other node; values of `Feature`."""
         is_needed = {
             Feature.UEFI: self.has_uefi and not self.adopted,
+            Feature.TPM: self.had_tpm,
             Feature.ADDRESSES: self.seed_version >= 2,
             Feature.GATEWAY_ROUTES: self.seed_version >= 3,
             Feature.PORTABLE_SEED: self.seed_version >= 5,

@@ -24,6 +24,7 @@ class PowerParams(StoredForm):
     restart: int = 0  # of the start after a crash: its number among the restarts in a row
     stale_memory: bool = False  # it must discard the guest's memory; see `STALE_MEMORY`
     from_disc: bool = False  # of a start: this one boot tries drive 1 first
+    new_tpm: bool = False  # of a start: a TPM whose state is missing may be made anew
 
 
 @dataclass(frozen=True, kw_only=True)

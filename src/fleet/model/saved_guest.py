@@ -24,3 +24,4 @@ class SavedGuest:
     request: StoredRequest  # its `SAVED_FIELDS`, with the `identity` that its successor gets
     protected: bool = False
     lacks_user_data: bool = False  # it had some, which a rebuilt ledger had not got back yet
+    had_tpm: bool = False  # the snapshot's variables are packed with its state, unless that was missing

@@ -14,6 +14,7 @@ from fleet.storage.files import make_folder, rename_durably, write_once
 
 CONSOLE_LOG: Final = "console.log"
 VARIABLES: Final = "nvram.fd"
+TPM_STATE: Final = "tpm.state"  # beside the variables
 RESCUE_SEED: Final = "rescue.iso"
 
 

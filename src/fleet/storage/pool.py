@@ -32,7 +32,7 @@ from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB
 from fleet.storage.files import is_present
 from fleet.storage.formats.qemu_img import Watch
-from fleet.storage.home import VARIABLES
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.listings import shared_listings
 from fleet.storage.volume import PendingVolume, Volume
 
@@ -282,15 +282,16 @@ class GuestVolumes(ABC):
 
     @abstractmethod
     def save_variables(self, content: bytes) -> None:
-        """Keep a copy of the UEFI variables beside the root disk, if there is one and not `folder_is_in_pool`."""
+        """Keep a packed `FirmwareState` beside the root disk, if there is one and not `folder_is_in_pool`."""
 
     @abstractmethod
     def saved_variables(self) -> bytes | None:
         """Return that copy. A restore replaces it, and it is set aside with the root disk."""
 
     def delete_variables(self) -> None:
-        """Delete the file and the copy."""
+        """Delete the file and the copy, with the state of a TPM."""
         (self.folder / VARIABLES).unlink(missing_ok=True)
+        (self.folder / TPM_STATE).unlink(missing_ok=True)
 
     @abstractmethod
     def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:

@@ -98,6 +98,8 @@ class GuestCreation:
         if self.link.has_domain(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         saved_variables.drop_local_folders(self.storage, spec.uuid)  # of an earlier stay
+        if spec.had_tpm or spec.virtual_hardware.tpm:
+            self.access.tpm.remove(spec.uuid)  # likewise
         self.link.call(partial(filters.define_for, request=spec.request))
         with self._holding_image(spec, progress) as image:
             confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
@@ -145,6 +147,7 @@ class GuestCreation:
                 if spec.starts:
                     require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])
                 uefi = self._prepare_firmware(root, spec, host, image)
+                spec = self.access.tpm.provide_for_new_domain(spec, root)
                 files = replace(files, uefi=uefi, discs=self.images.disc_paths(spec.discs))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
@@ -160,6 +163,8 @@ class GuestCreation:
                     if not self.link.has_domain(spec.uuid):
                         with_data = {disk.pool for disk in spec.disks_with_data}
                         self.storage.undo_create(spec.uuid, set(spec.pools) - with_data)
+                        if root.pool not in with_data:
+                            self.access.tpm.remove_rest(spec.uuid)
                 raise
         self.confinement.follow(spec.hardware)
 

@@ -32,7 +32,9 @@ from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables, travelling_variables
 from fleet.hypervisor.libvirt.boot.firmware_change import FirmwareChange
+from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
+from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.boot.variable_copies import VariableCopies
 from fleet.hypervisor.libvirt.boot.variable_watch import VariableWatch
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
@@ -107,6 +109,7 @@ class LibvirtHypervisor(Hypervisor):
     dedicated_cpus: frozenset[int] = frozenset()
     freeze_seconds: int = FREEZE_SECONDS
     closed_networks: tuple[str, ...] = ()
+    tpm_files: TpmFiles | None = None  # None: those of `uri`
 
     def __post_init__(self) -> None:
         self.folder = self.pools[DEFAULT_POOL].folder
@@ -122,9 +125,10 @@ class LibvirtHypervisor(Hypervisor):
         self._drives = GuestDrives(self._link, self.images)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
-        self._variables = VariableCopies(self._link, self._storage)
+        self._tpm = GuestTpm(self._link, self._storage, self.tpm_files or TpmFiles.of(self.uri))
+        self._variables = VariableCopies(self._link, self._storage, self._tpm)
         self._measuring_room = TimeLimit(GUEST_SECONDS)
-        self._access = DiskAccess(self._link, self._storage)
+        self._access = DiskAccess(self._link, self._storage, self._tpm)
         self._firmware = FirmwareChange(
             link=self._link, storage=self._storage, access=self._access, descriptors=self.firmware_descriptors
         )
@@ -155,7 +159,7 @@ class LibvirtHypervisor(Hypervisor):
             access=self._access,
             images=self.images,
             firmware_descriptors=self.firmware_descriptors,
-            prepare_start=self._prepare_start,
+            prepare_start=self._prepare_process,
         )
         self._creation = GuestCreation(
             link=self._link,
@@ -230,6 +234,8 @@ class LibvirtHypervisor(Hypervisor):
                 features.append(Feature.UEFI)
             if secure is not None:
                 features.append(Feature.SECURE_BOOT)
+            if host.has_swtpm and self._tpm.files.is_usable():
+                features.append(Feature.TPM)
             if filters.can_filter(self._libvirt, connection, host):
                 features.append(Feature.FILTER)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -457,9 +463,14 @@ class LibvirtHypervisor(Hypervisor):
         by_pool = {} if keep_disks else self._storage.online(uuid, pools)
         for volumes in by_pool.values():
             volumes.require_writable()  # first, so that a refused delete leaves the guest as it is
-        former = None if keep_disks else self._link.on_domain(uuid, self._link.definition)
+        former = self._link.on_domain(uuid, self._link.definition)
+        if keep_disks and former is not None:
+            self._keep_tpm(former.domain)
         self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
+        with suppress(OSError):  # only fleet's own guests have a seed; the TPM of an adopted guest stays with its disks
+            if not keep_disks or is_present(self._storage.home(uuid).seed):
+                self._tpm.remove_rest(uuid)
         self._link.changed(uuid)
         if not keep_disks:
             self._variables.await_last_copy(uuid)
@@ -470,15 +481,26 @@ class LibvirtHypervisor(Hypervisor):
             delete_stale_copies(by_pool.values())
             for volumes in by_pool.values():
                 volumes.delete_all()
-        moved_variables.remove_old(self._storage, former)
+        if not keep_disks:
+            moved_variables.remove_old(self._storage, former)
         saved_variables.drop_local_folders(self._storage, uuid)
         self._confinement.follow()
+
+    def _keep_tpm(self, guest: Domain) -> None:
+        """On shared storage, the copy may be that of the node which has taken the guest over."""
+        if guest.had_tpm and guest.pool in self.pools.names and not self.pools.is_shared(guest.pool):
+            self._variables.copy_own(guest.uuid)
+
+    def provide_tpm(self, spec: DomainSpec, *, replaces_missing: bool = False) -> None:
+        self._access.catch_up(spec.uuid)
+        self._tpm.provide(spec, replaces_missing=replaces_missing)
 
     def save_variables(self, uuid: str) -> None:
         self._variables.copy_own(uuid)
 
     def watch_variables(self, stop: Event) -> None:
-        watch = VariableWatch(self._variables.files_of_running_guests, self._variables.copy_if_running)
+        copies = self._variables
+        watch = VariableWatch(copies.files_of_running_guests, copies.copy_if_running, version=copies.version_of)
         self.watch(watch.domains_changed.set)
         watch.run(stop)
 
@@ -528,6 +550,7 @@ class LibvirtHypervisor(Hypervisor):
             storage=self._storage,
             prepare=self._access.prepare_all,
             rewrite=rewrite,
+            tpm=self._tpm,
             confinement=self._confinement,
         ).run()
         moved_variables.remove_old(self._storage, former)
@@ -560,6 +583,7 @@ class LibvirtHypervisor(Hypervisor):
                 panic_device=known.has_panic_device,
                 board_version=known.board_version,
                 sata_disks=known.sata_disks,
+                tpm_trouble=self._tpm.trouble_of(uuid) or "",
                 networks=tuple(one.name for one in networks if one is not None),
                 io_thread=known.is_tunable and self._link.host(domain.connect()).has_safe_io_thread,
             )
@@ -694,6 +718,10 @@ class LibvirtHypervisor(Hypervisor):
         return self._leftovers.purge_entry(self.pools[pool], name, stamp, leftover_id)
 
     def _prepare_start(self, domain: Any) -> None:
+        self._prepare_process(domain)
+        self._tpm.require_for_start(domain)
+
+    def _prepare_process(self, domain: Any) -> None:
         filters.define_for(domain.connect(), self._link.definition(domain).domain.request)
         self._hardware.prepare_start(domain)
         self._access.prepare_all(domain)

@@ -44,6 +44,8 @@ class GuestDrives:
                 return True
             if not domain.isActive():
                 return self._new_definition(domain, spec) is None
+            if self.link.definition(domain).has_tpm != spec.virtual_hardware.tpm:
+                return False
             wanted = ColdDevices(tablet=spec.virtual_hardware.tablet, drives=spec.virtual_hardware.drives)
             live = _live(domain)
             return cold_devices_in(live) == wanted and has_guest_devices(live, spec.virtual_hardware)

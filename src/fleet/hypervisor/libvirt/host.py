@@ -44,6 +44,7 @@ class Host:
     libvirt_version: int = 0
     has_safe_io_thread: bool = False
     has_vnc: bool = False
+    has_swtpm: bool = False
     has_virtio_video: bool = False
     has_sata: bool = False
     has_generation_id: bool = False
@@ -86,6 +87,7 @@ def read_host(connection: Any, guest_arch: str = "") -> Host:
         version=version,
         libvirt_version=libvirt_version,
         has_safe_io_thread=hypervisor_version >= IO_THREAD_SINCE_QEMU,
+        has_swtpm=offer.find("devices/tpm/enum[@name='backendModel'][value='emulator']") is not None,
         has_vnc=offer.find("devices/graphics/enum[@name='type'][value='vnc']") is not None,
         has_virtio_video=offer.find("devices/video/enum[@name='modelType'][value='virtio']") is not None,
         has_sata=offer.find("devices/disk/enum[@name='bus'][value='sata']") is not None,

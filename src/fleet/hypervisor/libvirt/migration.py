@@ -22,6 +22,7 @@ from uuid import uuid4
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.disk_rules import lacks_disk
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
+from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
 from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.convergence import Convergence
@@ -35,6 +36,7 @@ from fleet.hypervisor.libvirt.pki import TLS
 from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_names, with_network_access
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
+from fleet.hypervisor.libvirt.xml.tpm import with_tpm
 from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
 from fleet.model.disks import ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
@@ -65,6 +67,7 @@ class OutgoingMigration:
     prepare: Callable[[Any], None]  # gets the domain before QEMU works on its files
     rewrite: Callable[[str], str]  # adapts the paths and networks of a definition to the destination
     confinement: Confinement
+    tpm: GuestTpm
 
     def run(self) -> None:
         """Return when the domain has left. After a transient error its location is unknown."""
@@ -218,12 +221,14 @@ class OutgoingMigration:
         shares_variables = root.folder_is_in_pool and root.pool in self.spec.shared_pools
         if not shares_variables and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
             require_sent(root.folder)
+        carries_tpm = self.tpm.must_travel(domain, self.spec.shared_pools)
         if not domain.isActive():
             # This definition holds only until the guest stops again.
             carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
             if not is_saved:
                 carrier = with_machine(carrier, self.spec.machine)
             carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
+            carrier = with_tpm(carrier, wanted=carries_tpm)
             domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
         disk_changes.attach(lib, domain, self.storage)
         self._hand_over(domain, hardware)

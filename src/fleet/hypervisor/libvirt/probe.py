@@ -52,6 +52,7 @@ def starts_plain_guest(
         data_disks=(),
         boot=None,
         own_disk=False,
+        had_tpm=False,
         interfaces=tuple(Interface(mac=one.mac, filtered=one.filtered) for one in failed.interfaces),
         ssh_keys=(),
         user_data="",

@@ -23,7 +23,12 @@ def of(instance: InstanceView) -> SavedGuest:
     request["memory_mb"] = instance.sizes.target.memory_mb
     request["identity"] = _identity_of(instance).model_dump(exclude_defaults=True)
     lacks_user_data = instance.lost_user_data_sha256 is not None
-    return SavedGuest(request=request, protected=instance.protected, lacks_user_data=lacks_user_data)
+    return SavedGuest(
+        request=request,
+        protected=instance.protected,
+        lacks_user_data=lacks_user_data,
+        had_tpm=Feature.TPM in instance.guest.get("features", ()),
+    )
 
 
 def copy_warnings(db: Database, namespace: str, reference: str) -> tuple[str, ...]:

@@ -6,8 +6,9 @@ from contextlib import closing
 from typing import BinaryIO
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
+from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_holds
 from fleet.model.disk_snapshot import SUMS_ID, DiskFile, DiskFiles, DiskSnapshot, sums_part
+from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.services.disk_snapshots import chains, verification
@@ -65,7 +66,12 @@ def has_increment(snapshot: DiskSnapshot, disk_names: Collection[str] | None) ->
 def needed_features(db: Database, uuid: str | None, disk_names: Collection[str] | None = None) -> list[str]:
     """Return what a worker needs to install these disks, beyond `Feature.SNAPSHOTS`."""
     snapshot = disk_snapshots.get(db, uuid) if uuid else None
-    return [Feature.INCREMENTS.value] if snapshot is not None and has_increment(snapshot, disk_names) else []
+    if snapshot is None:
+        return []
+    needed = [Feature.INCREMENTS.value] if has_increment(snapshot, disk_names) else []
+    if (disk_names is None or ROOT in disk_names) and saved_guests.had_tpm(db, snapshot.uuid):
+        needed.append(Feature.TPM.value)
+    return needed
 
 
 def require_whole_files(snapshot: DiskSnapshot, disk_names: Collection[str] | None, remedy: str) -> None:

@@ -36,7 +36,7 @@ from fleet.model.units import GIB, MIB
 from fleet.storage.files import fresh, fresh_size, rename_durably
 
 MANIFEST: Final = "manifest.json"
-FORMAT_MAX: Final = 3  # of the manifests that this release can read
+FORMAT_MAX: Final = 4  # of the manifests that this release can read
 HIDDEN_MARK: Final = "deleted"
 SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes
 _UUID: Final = re.compile(r"[0-9a-f-]{36}")
@@ -45,7 +45,7 @@ _UUID: Final = re.compile(r"[0-9a-f-]{36}")
 class Manifest(BaseModel):
     """Enough to put a snapshot into an empty ledger. Every later release must be able to read it."""
 
-    format: Literal[1, 2, 3] = 1
+    format: Literal[1, 2, 3, 4] = 1
     snapshot: DiskSnapshot
     image: Image | None
     guest: SavedGuest | None = None  # compat(0.4.0): it ignores this, and writes none
@@ -55,8 +55,11 @@ class Manifest(BaseModel):
         """Choose the lowest format that has all that matters.
 
         compat(0.2.0): it reads only format 1, and would overlook data disks in it.
-        compat(0.4.0): it reads formats 1 and 2, and would overlook parents in them.
+        compat(0.4.0): it reads formats 1 and 2, and would overlook parents in them, and take the state of a TPM
+        for UEFI variables.
         """
+        if guest is not None and guest.had_tpm:
+            return cls(format=4, snapshot=snapshot, image=image, guest=guest)
         if snapshot.has_increments:
             return cls(format=3, snapshot=snapshot, image=image, guest=guest)
         return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image, guest=guest)

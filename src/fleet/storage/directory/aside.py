@@ -10,7 +10,7 @@ from fleet.storage.directory.disk_files import OVERLAY, files_of
 from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.files import files_in, is_present, make_folder, rename_durably, sync_folder
 from fleet.storage.formats.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
-from fleet.storage.home import VARIABLES
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.pool import Aside
 
 
@@ -88,6 +88,6 @@ def bases_of_aside_disks(pool: Path) -> set[Path] | None:
 
 
 def _parts(folder: Path, name: str) -> list[Path]:
-    """The UEFI variables say how the root disk boots, so they go with it."""
-    variables = files_in(folder, VARIABLES) if name == ROOT else []
-    return [*variables, *files_of(folder, name)]
+    """The UEFI variables say how the root disk boots, and the TPM may have its key. So they go with it."""
+    firmware_state = [*files_in(folder, VARIABLES), *files_in(folder, TPM_STATE)] if name == ROOT else []
+    return [*firmware_state, *files_of(folder, name)]

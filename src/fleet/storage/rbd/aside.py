@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.model.disks import ROOT
-from fleet.storage.home import VARIABLES
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import Aside
 from fleet.storage.rbd.names import NVRAM, RECEIPT, disk_of
@@ -71,6 +71,7 @@ class AsideImages(Aside):
     def _remove_local_variables(self, name: str) -> None:
         if name == ROOT:
             (self.guest_folder / VARIABLES).unlink(missing_ok=True)
+            (self.guest_folder / TPM_STATE).unlink(missing_ok=True)
 
     @property
     def _kept(self) -> Parts:

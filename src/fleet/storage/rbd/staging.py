@@ -22,7 +22,8 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.storage.files import is_present, make_folder, rename_durably
-from fleet.storage.home import VARIABLES
+from fleet.storage.firmware_state import holds_tpm
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.pool import STAGING_PREFIX, Staging
 from fleet.storage.rbd import variables
 from fleet.storage.rbd.commands import side_by_side
@@ -71,9 +72,11 @@ class StagedImages(Staging):
         if part != VARIABLES:
             self.guest.images.rename(self.guest.images.name_at(location), self.guest.name(self._staged(_NEW, part)))
             return
-        variables.write_packed(self.guest, self._staged(_DRAFT, part), Path(location).read_bytes())
-        make_folder(self._local_folder)
-        rename_durably(Path(location), self._local_folder / VARIABLES)
+        content = Path(location).read_bytes()
+        variables.write_packed(self.guest, self._staged(_DRAFT, part), content)
+        if not holds_tpm(content):  # else QEMU cannot use the file, and the node unpacks the pool's copy
+            make_folder(self._local_folder)
+            rename_durably(Path(location), self._local_folder / VARIABLES)
         self.guest.rename(self._staged(_DRAFT, part), self._staged(_NEW, part))
 
     def has(self, part: str) -> bool:
@@ -100,6 +103,7 @@ class StagedImages(Staging):
     def delete_current(self, part: str) -> None:
         if part == VARIABLES:
             (self.guest_folder / VARIABLES).unlink(missing_ok=True)
+            (self.guest_folder / TPM_STATE).unlink(missing_ok=True)
             variables.delete(self.guest)
         elif self._current(part) in self.guest.listed(anew=True):
             self.guest.rename(self._current(part), self._staged(_OBSOLETE, part))
@@ -133,6 +137,7 @@ class StagedImages(Staging):
 
     def _install_local_variables(self) -> None:
         """Only the node that began the restore has the new file. Any other node will read the pool's copy."""
+        (self.guest_folder / TPM_STATE).unlink(missing_ok=True)
         if not is_present(self._local_folder / VARIABLES):
             (self.guest_folder / VARIABLES).unlink(missing_ok=True)
             return

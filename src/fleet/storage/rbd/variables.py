@@ -1,4 +1,4 @@
-"""The pool's copy of a guest's UEFI variables. QEMU uses a local file, because the firmware writes byte by byte.
+"""The pool's copy of a guest's `FirmwareState`. QEMU uses a local file, because the firmware writes byte by byte.
 
 A rename replaces no image, so each copy has a generation, and the highest counts.
 """

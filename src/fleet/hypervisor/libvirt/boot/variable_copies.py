@@ -1,4 +1,4 @@
-"""Keeps a guest's UEFI variables current in the pool of its root disk.
+"""Keeps a guest's UEFI variables and the state of its TPM current in the pool of its root disk.
 
 QEMU syncs their file only when the guest pauses or stops. So a change is synced if the file is in that pool, and copied
 there if it is not.
@@ -19,29 +19,39 @@ from pathlib import Path
 from typing import Any
 
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
+from fleet.hypervisor.libvirt.boot.firmware import version_of
+from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.boot.variable_watch import WatchedFile
 from fleet.hypervisor.libvirt.connection import CALL_SECONDS, LibvirtConnection
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
-from fleet.model.driver_errors import file_errors
+from fleet.model.driver_errors import HypervisorError, file_errors
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import VARIABLES
+from fleet.storage.pool import GuestVolumes
 from fleet.time_limit import TimeLimit
 
 
 class VariableCopies:
-    def __init__(self, link: LibvirtConnection, storage: GuestStorage) -> None:
+    def __init__(self, link: LibvirtConnection, storage: GuestStorage, tpm: GuestTpm) -> None:
         self._link = link
         self._storage = storage
+        self._tpm = tpm
         self._limit = TimeLimit(GUEST_SECONDS)
         self._locks: dict[str, threading.Lock] = {}  # by uuid; an older copy must not overtake a newer one
 
     def files_of_running_guests(self) -> list[WatchedFile]:
         running = partial(self._link.definitions, flags=self._link.libvirt.VIR_CONNECT_LIST_DOMAINS_RUNNING)
-        return [
-            WatchedFile(definition.domain.uuid, Path(definition.nvram), definition.domain.pool)
-            for definition in self._link.call(running)
-            if self._has_own_variables(definition)
-        ]
+        return [self._watched(definition) for definition in self._link.call(running) if self._has_state(definition)]
+
+    def version_of(self, file: WatchedFile) -> str | None:
+        versions = [version_of(file.path)] if file.has_variables else []
+        if file.has_tpm:
+            try:
+                versions.append(self._tpm.files.version(file.uuid))
+            except HypervisorError:  # the copy reports it
+                return None
+        return None if None in versions else " ".join(map(str, versions))
 
     def copy_if_running(self, uuid: str) -> bool:
         """False: the pool may still lack a change. This blocks for as long as a storage hangs."""
@@ -50,7 +60,9 @@ class VariableCopies:
     def copy_own(self, uuid: str) -> None:
         """For a guest that the ledger has on this node."""
         definition = self._link.on_domain(uuid, self._link.definition)
-        if definition is not None and self._has_own_variables(definition) and not self._is_in_root_pool(definition):
+        if definition is None or not self._has_state(definition):
+            return
+        if definition.domain.had_tpm or not self._is_in_root_pool(definition):
             with suppress(TimeoutError):  # it goes on in the background
                 self._limit.run(partial(self._copy, uuid, must_run=False))
 
@@ -69,23 +81,43 @@ class VariableCopies:
         pools = self._storage.pools
         with self._locks.setdefault(uuid, threading.Lock()):
             definition = self._link.on_domain(uuid, read)
-            if definition is None or not self._has_own_variables(definition):
+            if definition is None or not self._has_state(definition):
                 return False
             root = self._storage.volumes(uuid, definition.domain.pool)
             if root.pool in pools.stalled() or not pools.is_online(root.pool):
                 return False
-            if self._is_in_root_pool(definition):
-                _sync(Path(definition.nvram))
+            if definition.is_rescue:  # its variables are not the guest's, and it has no TPM
                 return True
-            if root.folder_is_in_pool:
-                return moved_variables.copy_changes(self._link, self._storage, definition)
-            saved_variables.save_changes(root, Path(definition.nvram))
-            return True
+            with self._tpm.reporting(definition.domain):
+                if definition.domain.had_tpm:
+                    self._tpm.copy(uuid, root)
+                return self._bring_into_pool(definition, root)
 
-    def _has_own_variables(self, definition: ParsedDomain) -> bool:
-        """The file of an adopted guest is libvirt's, and closed to the worker."""
+    def _bring_into_pool(self, definition: ParsedDomain, root: GuestVolumes) -> bool:
+        file = Path(definition.nvram) if definition.nvram else None
+        if not root.folder_is_in_pool:
+            saved_variables.save_changes(root, file)
+        elif file is not None and self._is_in_root_pool(definition):
+            _sync(file)
+        elif file is not None:
+            return moved_variables.copy_changes(self._link, self._storage, definition)
+        return True
+
+    def _watched(self, definition: ParsedDomain) -> WatchedFile:
         guest = definition.domain
-        return bool(definition.nvram) and guest.owned and not guest.adopted and guest.pool in self._storage.pools.names
+        return WatchedFile(
+            uuid=guest.uuid,
+            path=Path(definition.nvram or self._storage.variables_folder(guest.uuid, guest.disks) / VARIABLES),
+            root_pool=guest.pool,
+            has_variables=bool(definition.nvram),
+            has_tpm=definition.has_tpm,
+        )
+
+    def _has_state(self, definition: ParsedDomain) -> bool:
+        """The files of an adopted guest are libvirt's, and closed to the worker."""
+        guest = definition.domain
+        is_own = guest.owned and not guest.adopted and guest.pool in self._storage.pools.names
+        return is_own and (bool(definition.nvram) or guest.had_tpm)
 
     def _is_in_root_pool(self, definition: ParsedDomain) -> bool:
         root = self._storage.volumes(definition.domain.uuid, definition.domain.pool)

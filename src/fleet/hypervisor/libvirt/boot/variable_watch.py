@@ -1,4 +1,4 @@
-"""Notices when a running guest has changed its UEFI variables. libvirt has no event for that.
+"""Notices when a running guest has changed its UEFI variables or its TPM. libvirt has no event for that.
 
 A look is one `stat` for each file. These rules bound what a guest that writes in a loop, or a hanging pool, can cost:
 
@@ -34,6 +34,8 @@ class WatchedFile(NamedTuple):
     uuid: str
     path: Path  # QEMU writes to it
     root_pool: str
+    has_variables: bool = True  # False: only the folder of `path` matters
+    has_tpm: bool = False
 
     @property
     def route(self) -> _Route:
@@ -53,11 +55,14 @@ class VariableWatch:
         list_files: Callable[[], Sequence[WatchedFile]],
         copy: Callable[[str], bool],
         monotonic: Callable[[], float] = time.monotonic,
+        *,
+        version: Callable[[WatchedFile], str | None] = lambda file: version_of(file.path),
     ) -> None:
         self.domains_changed = threading.Event()
         self.domains_changed.set()
         self._list_files = list_files
         self._copy = copy
+        self._version = version
         self._monotonic = monotonic
         self._files: dict[WatchedFile, _LastCopy] = {}
         self._looks: dict[_Route, Future[None]] = {}
@@ -97,7 +102,7 @@ class VariableWatch:
             last = files[file]
             if began_at < last.ended_at + PAUSE_SECONDS:
                 return
-            version = version_of(file.path)
+            version = self._version(file)
             if version is not None and version == last.version:
                 continue
             with logged_errors(_log, "guest.variables_not_saved", "guest.broke", instance_id=file.uuid):

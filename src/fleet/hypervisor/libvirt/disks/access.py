@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.disk_rules import lacks_file
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
+from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.opening import prepare_opening
@@ -31,6 +32,7 @@ _log = get_logger(__name__)
 class DiskAccess:
     link: LibvirtConnection
     storage: GuestStorage
+    tpm: GuestTpm
 
     def finish_restore(self, uuid: str, pools: Collection[str] | None = None) -> None:
         """Call this before any use of a guest's disks. `pools` are where to look; None: those of its domain."""
@@ -48,6 +50,8 @@ class DiskAccess:
         self.finish_restore(uuid)
         moved_variables.follow_root(self.link, self.storage, uuid)
         definition = self.link.on_domain(uuid, self.link.definition)
+        if definition is not None and definition.domain.had_tpm:
+            saved_variables.load_missing(self.storage.volumes(uuid, definition.domain.pool))
         if definition is not None and definition.nvram:
             root = self.storage.volumes(uuid, definition.domain.pool)
             # libvirt would make a missing file from the template, which would then replace the pool's copy.

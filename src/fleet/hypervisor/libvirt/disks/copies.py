@@ -3,11 +3,13 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables
+from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
@@ -16,9 +18,10 @@ from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, discard_all, rem
 from fleet.hypervisor.libvirt.guest.pause import end_all_pauses
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.size_reader import SizeReader
-from fleet.model.disks import ROOT
+from fleet.model.disks import ROOT, Disk
 from fleet.model.driver_errors import refused
 from fleet.model.progress import Cancelled, Progress
+from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.transit import TransitFolders
@@ -47,10 +50,13 @@ class GuestCopies:
         disks = [disk for disk in spec.disks if disk.size_gb]
         copy = replace(self._fork(spec.uuid, volumes), reader_cpus=self.confinement.read_shared_cpus().cpus)
         copy.run(source, disks, self.images.reservation_bytes, progress, cancelled)
-        variables = firmware.read_variables(self.storage.variables_folder(source, spec.disks))
-        if variables is not None:
-            firmware.write_variables(self.storage.variables_folder(spec.uuid, spec.disks), variables, replace=False)
-            saved_variables.save(volumes[spec.pool])
+        root = volumes[spec.pool]
+        state = self._firmware_state(source, spec.disks)
+        if state.tpm is not None and read_tpm_copy(root.folder) is None:  # else an earlier attempt made the disks
+            write_tpm_copy(root.folder, state.tpm)
+        if state.variables is not None:
+            firmware.write_variables(root.folder, state.variables, replace=False)
+        saved_variables.save(root)
 
     def copy_out(
         self, uuid: str, cancelled: Cancelled, *, names: Sequence[str] = (ROOT,)
@@ -58,7 +64,7 @@ class GuestCopies:
         self.access.catch_up(uuid)
         self.link.on_domain(uuid, lambda domain: self.access.require_files(domain, names))
         export = replace(self._export(uuid), reader_cpus=self.confinement.read_shared_cpus().cpus)
-        return export.serve(names, self.images.reservation_bytes, cancelled)
+        return export.serve(names, self.images.reservation_bytes, cancelled, partial(self._firmware_state, uuid))
 
     def discard_copy(self, uuid: str) -> None:
         self._export(uuid).discard()
@@ -88,6 +94,7 @@ class GuestCopies:
             source=source,
             reserved_bytes=self.images.reservation_bytes,
             firmware_descriptors=self.firmware_descriptors,
+            tpm=self.access.tpm,
         )
         if replaces:
             self._export(spec.uuid).discard()
@@ -102,6 +109,13 @@ class GuestCopies:
     def abandon_fork(self, uuid: str, pools: Collection[str]) -> None:
         """End an unfinished `copy_disk` into the pools that `delete` is about to clear."""
         self._fork(uuid, self.storage.online(uuid, pools)).abandon()
+
+    def _firmware_state(self, uuid: str, disks: Sequence[Disk]) -> FirmwareState:
+        definition = self.link.on_domain(uuid, self.link.definition)
+        return FirmwareState(
+            variables=firmware.read_variables(self.storage.variables_folder(uuid, disks)),
+            tpm=None if definition is None else self.access.tpm.copy_of(definition.domain),
+        )
 
     def _fork(self, uuid: str, volumes: Mapping[str, GuestVolumes]) -> DiskCopy:
         return DiskCopy(link=self.link, storage=self.storage, access=self.access, uuid=uuid, volumes=volumes)

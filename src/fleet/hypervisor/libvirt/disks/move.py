@@ -264,6 +264,7 @@ class DiskMoves:
         if job.copy.name == ROOT:
             moved_variables.copy_to(self.link.definition(guest), target.folder)
             moved_variables.copy_unused(self.storage, self.link.definition(guest), target.folder)
+            self.access.tpm.copy_to(self.link.definition(guest).domain, target.folder)
             saved_variables.save(target)
         if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
             raise ended_early("its target was removed")

@@ -8,10 +8,11 @@ worker has left, also on another node that shares the pools (`swaps.py`).
 | step | after a kill, the next call | the guest then has |
 |---|---|---|
 | stream each new disk into its pool, and check it | removes them, if it is a discard | the old disks |
+| remove the TPM's working state | puts it back, if it is a start | the old disks |
 | stage the intent and the new disks in each pool | removes them | the old disks |
 | remove the saved memory | likewise | the old disks |
 | commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
-| rename each disk, and the UEFI variables | likewise | the new disks |
+| rename each disk, the UEFI variables, and the copy of the TPM | likewise | the new disks |
 | define the domain | likewise | the new disks |
 | remove the image's disk | likewise | the new disks |
 | remove the intent | likewise | the new disks |
@@ -26,7 +27,15 @@ from typing import Any
 
 from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
+from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi, write_variables
+from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
+from fleet.hypervisor.libvirt.boot.state_files import (
+    SECRET_MODE,
+    read_state,
+    read_tpm_copy,
+    unpack_state,
+    write_tpm_copy,
+)
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
@@ -36,7 +45,7 @@ from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
 from fleet.storage.guests import GuestStorage
-from fleet.storage.home import VARIABLES
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.incoming import receive_file
 from fleet.storage.incoming_disk import IncomingDisk
 from fleet.storage.pool import GuestVolumes
@@ -62,6 +71,7 @@ class DiskInstall:
     source: DiskSource
     reserved_bytes: int
     firmware_descriptors: Sequence[Path]
+    tpm: GuestTpm
 
     def run(self, image: CachedFiles | None, progress: Progress, cancelled: Cancelled) -> None:
         """`image` is that of the stopped domain. None: there is no domain yet."""
@@ -84,6 +94,9 @@ class DiskInstall:
             with file_errors("an earlier restore cannot be removed", Fault.UNFINISHED, transient=True):
                 for earlier in superseded:
                     earlier.remove()
+            if self._involves_tpm:
+                with logged_errors(_log, "guest.tpm_not_installed", instance_id=self.spec.uuid):  # a start does it too
+                    self.tpm.follow_restore(self.spec.uuid)
         finally:
             self.link.changed(self.spec.uuid)
             with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=self.spec.uuid):  # the outcome stands
@@ -143,7 +156,14 @@ class DiskInstall:
     def _receive_variables(self, cancelled: Cancelled) -> UefiFiles | None:
         folder = self._transit.folder(self._root_volumes.pool)
         if self.source.variables is not None:
-            receive_file(self.source.variables, folder / VARIABLES, no_progress, cancelled)
+            packed = self._secret_file()
+            receive_file(self.source.variables, packed, no_progress, cancelled)
+            with file_errors("the snapshot cannot be read"):
+                state = unpack_state(packed.read_bytes())
+            if state.variables is not None:
+                write_variables(folder, state.variables)
+            if state.tpm is not None:
+                write_tpm_copy(folder, state.tpm)
         host = self.link.call(self.link.host, DISK_CALL_SECONDS)
         return prepare_uefi(folder, self.spec, host, self.firmware_descriptors)
 
@@ -163,10 +183,9 @@ class DiskInstall:
         obsolete: list[str] = []
         if ROOT in self.source.disks:
             obsolete += root.obsolete_after_restore
-            if received.uefi is None:
+            locations[root.pool] |= self._firmware_parts(received)
+            if VARIABLES not in locations[root.pool]:
                 obsolete.append(VARIABLES)
-            else:
-                locations[root.pool][VARIABLES] = str(received.uefi.variables)
         intent = Intent(
             disks=self._disks,
             definition=definition,
@@ -178,6 +197,36 @@ class DiskInstall:
         if domain is not None and domain.hasManagedSaveImage():
             domain.managedSaveRemove()
         self._swaps.carry_out(swap, intent, domain)
+
+    def _firmware_parts(self, received: _Received) -> dict[str, str]:
+        """Return their locations. A snapshot from before the guest had a TPM leaves it its present state."""
+        root = self._root_volumes
+        folder = self._transit.folder(root.pool)
+        parts = {} if received.uefi is None else {VARIABLES: str(received.uefi.variables)}
+        if not self._involves_tpm:
+            return parts
+        self.tpm.give_way(self.spec.uuid, root)
+        tpm = read_tpm_copy(folder) or read_tpm_copy(root.folder)
+        if tpm is None:
+            return parts
+        write_tpm_copy(folder, tpm)
+        if root.folder_is_in_pool:
+            return {**parts, TPM_STATE: str(folder / TPM_STATE)}
+        packed = self._secret_file()
+        packed.write_bytes(read_state(folder).packed() or b"")
+        return {VARIABLES: str(packed)}
+
+    def _secret_file(self) -> Path:
+        path = self._transit.new_path(".state", self._root_volumes.pool)
+        with file_errors("the snapshot cannot be written"):
+            path.touch(mode=SECRET_MODE)
+        return path
+
+    @property
+    def _involves_tpm(self) -> bool:
+        if ROOT not in self.source.disks:
+            return False
+        return self.spec.had_tpm or read_tpm_copy(self._transit.folder(self._root_volumes.pool)) is not None
 
     def _require_unlocked(self) -> None:
         for disk in self._disks:

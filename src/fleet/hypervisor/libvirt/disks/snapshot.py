@@ -29,16 +29,17 @@ from xml.etree import ElementTree as ET
 
 from fleet.disk_stream.nbd import NbdClient, NbdError
 from fleet.hypervisor.contract import DiskCopyOut
-from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
 from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
+from fleet.model.disks import Disk
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.progress import Cancelled
 from fleet.storage.files import free_bytes, require_room
+from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.transit import TransitFolders
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
@@ -85,7 +86,13 @@ class DiskExport:
     freeze_seconds: int = FREEZE_SECONDS
 
     @contextmanager
-    def serve(self, names: Sequence[str], reserved_bytes: int, cancelled: Cancelled) -> Iterator[DiskCopyOut]:
+    def serve(
+        self,
+        names: Sequence[str],
+        reserved_bytes: int,
+        cancelled: Cancelled,
+        read_state: Callable[[Sequence[Disk]], FirmwareState],
+    ) -> Iterator[DiskCopyOut]:
         guest, disks = self._require_disks(names)
         pools = self.transit.storage.online(self.uuid, (disk.pool for disk in disks)).keys()
         self.discard()
@@ -105,7 +112,7 @@ class DiskExport:
                 begin = partial(self._begin, disks=disks)
                 seconds = DISK_CALL_SECONDS + self.freeze_seconds
                 moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
-                variables = firmware.read_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
+                variables = read_state(guest.disks).packed()
             with (
                 self._watching(require_scratch_room, WATCH_SECONDS),
                 self._watching(self._require_unpaused, PAUSE_WATCH_SECONDS),

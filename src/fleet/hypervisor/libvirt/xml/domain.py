@@ -43,6 +43,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
 from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
+from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
 from fleet.model.board import BOARD_VERSION
@@ -80,6 +81,7 @@ class ParsedDomain:
     sata_disks: tuple[str, ...]
     is_tunable: bool
     is_rescue: bool
+    has_tpm: bool  # the device
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     attachments: tuple[Attachment, ...]
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
@@ -119,6 +121,8 @@ def domain_xml(
         metadata.set(NEW_MACHINE_ID, "yes")
     if spec.own_disk:
         metadata.set("own_disk", "yes")
+    if spec.had_tpm:
+        metadata.set(TPM_MARK, "yes")
     system = add(domain, "os")
     kind = add(system, "type", text="hvm", arch=host.arch)
     if host.machine:
@@ -306,6 +310,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         own_disk="own_disk" in metadata,
         has_uefi=bool(_nvram(domain)),
         present_hardware=present_hardware_in(domain, request) if metadata and "adopted" not in metadata else {},
+        had_tpm=TPM_MARK in metadata,
         seed_version=seed_version_in(metadata),
         has_new_machine_id=NEW_MACHINE_ID in metadata,
         pci_addresses=pci_addresses,
@@ -324,6 +329,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         sata_disks=sata_disks_in(domain),
         is_tunable=is_tunable(domain),
         is_rescue=RESCUE_MARK in metadata,
+        has_tpm=has_tpm(domain),
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))
             for interface in domain.iterfind("devices/interface")

@@ -14,6 +14,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml import device_ports
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
+from fleet.hypervisor.libvirt.xml.tpm import put_tpm
 from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
 from fleet.model.hardware import NO_HARDWARE, Assignment, PciDevice
 
@@ -88,6 +89,7 @@ def carrier_xml(xml: str, shared: SharedCpus) -> str:
     """
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     _put_elements(domain, NO_HARDWARE, NO_GPUS, shared)
+    put_tpm(domain, wanted=False)  # libvirt would replace a missing state
     return ET.tostring(domain, encoding="unicode")
 
 

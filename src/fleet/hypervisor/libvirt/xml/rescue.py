@@ -10,6 +10,7 @@ from fleet.hypervisor.libvirt.xml.domain import GuestFiles, add_boot, rescue_met
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.firmware import put_smm
 from fleet.hypervisor.libvirt.xml.guest_devices import put_nic_model
+from fleet.hypervisor.libvirt.xml.tpm import put_tpm
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
 from fleet.model.guest_devices import NicModel
@@ -42,6 +43,7 @@ def rescue_xml(stored_xml: str, host: Host, volume: Volume, files: GuestFiles, r
     remove(seed, "source")
     add(seed, "source", file=str(files.seed))
     remove(domain, "devices/disk")
+    put_tpm(domain, wanted=False)  # a rescue system could clear it or lock it, and must boot without its state
     [devices] = domain.findall("devices")
     devices.extend([disk, seed])
     if devices.find("controller[@model='pcie-root']") is not None:

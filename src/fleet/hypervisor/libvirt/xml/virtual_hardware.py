@@ -10,6 +10,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml.elements import add, remove
+from fleet.hypervisor.libvirt.xml.tpm import put_tpm
 from fleet.model.virtual_hardware import VirtualHardware
 
 DRIVE_TARGETS: Final = ("sde", "sdf")  # the last two of a SATA controller's six ports; the others stay free for disks
@@ -55,6 +56,7 @@ def put_virtual_hardware(domain: ET.Element, wanted: VirtualHardware, discs: Dis
         _add_drives(domain, devices, host)
     if present.drives and not wanted.drives:
         _remove_drives(domain, devices)
+    put_tpm(domain, wanted=wanted.tpm)
     disc_by_drive = dict(enumerate(discs, start=1))
     for number in range(1, len(DRIVE_TARGETS) + 1):
         drive = drive_in(domain, number)

@@ -24,6 +24,11 @@ def exists(source: Source, snapshot_uuid: str) -> bool:
     return bool(EXISTS.scalar(source, uuid=snapshot_uuid))
 
 
+def had_tpm(source: Source, snapshot_uuid: str) -> bool:
+    guest = get(source, snapshot_uuid)
+    return guest is not None and guest.had_tpm
+
+
 def save(db: Database, snapshot_uuid: str, guest: SavedGuest) -> None:
     """A complete snapshot stays as it is."""
     db.unit(lambda conn: SET.run(conn, uuid=snapshot_uuid, settings=to_json(asdict(guest)), state="creating"))

@@ -8,7 +8,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.capacity import gpus
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
 from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import refused
@@ -30,6 +30,7 @@ from fleet.services.operations.engine.guest_facts import (
     SEED_OFFSET,
     board_version_of,
     firmware_of,
+    had_tpm,
     has_own_disk,
     virtio_disks_of,
 )
@@ -101,6 +102,7 @@ def definition_of(
         boot=boot,
         own_disk=has_own_disk(disk_of or instance),
         own_firmware=firmware,
+        had_tpm=had_tpm(disk_of or instance),
         discs=images.in_drives(operation.db, instance.uuid) if instance.cdroms else (),
         ssh_keys=tuple(instance.request.get("ssh_keys", ())),
         user_data=instance.request.get("user_data", ""),
@@ -129,6 +131,8 @@ def definition_from(
     snapshot = disk_snapshots.get(operation.db, snapshot_uuid)
     if snapshot is None:
         return Definition(None, "its snapshot was deleted")
+    if saved_guests.had_tpm(operation.db, snapshot_uuid):
+        overrides["had_tpm"] = True
     definition = definition_of(operation, instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
     only_disks = operation.leased.only_disks
     # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.

@@ -13,6 +13,7 @@ from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
 from fleet.model.network import NETWORKS_MAX
+from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
@@ -26,6 +27,11 @@ def has_own_disk(instance: InstanceView) -> bool:
     if not instance.guest:
         return "snapshot" in instance.request
     return Feature.SNAPSHOTS in instance.guest.get("features", ())
+
+
+def had_tpm(instance: InstanceView) -> bool:
+    """Whether a TPM was ever made for it. Each new domain gets this fact, so it outlasts nodes and `--no-tpm`."""
+    return Feature.TPM in instance.guest.get("features", ())
 
 
 def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
@@ -94,4 +100,6 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["io_thread"] = True
     if hardware := present_hardware.as_fact(guest.virtual_hardware):
         facts[present_hardware.FACT] = hardware
+    if guest.tpm_trouble in set(TpmTrouble):
+        facts[TPM_TROUBLE] = str(guest.tpm_trouble)
     return facts

@@ -1,0 +1,241 @@
+"""Keeps the state of a guest's TPM (ADR 78).
+
+swtpm writes the *working state*, in libvirt's local folder. A *copy* lies beside the UEFI variables, and goes wherever
+they go. A working state always outranks the copy, so whatever makes it stale removes it first.
+
+libvirt silently makes a TPM for a domain without a working state. So no process gets the device without `install`.
+
+| when                                        | the working state                  | the copy                    |
+|---------------------------------------------|------------------------------------|-----------------------------|
+| the first TPM; `--new-tpm`                  | is written from the copy           | is made                     |
+| a start; a new domain                       | likewise, if it is missing         | stays                       |
+| a change (`variable_copies.py`)             | stays                              | is written                  |
+| a snapshot, a fork, a move of the root disk | stays                              | likewise, and is then taken |
+| a restore                                   | is removed before the swap         | is swapped with the disks   |
+| a node prepares an arrival                  | of an earlier stay is removed      | stays                       |
+| a migration                                 | travels in QEMU's stream           | is written on both nodes    |
+| a delete; the clean-up after a move         | is removed                         | stays with the root disk    |
+"""
+
+import struct
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from uuid import uuid4
+
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt import metadata
+from fleet.hypervisor.libvirt.boot import saved_variables
+from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
+from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.power import START_SECONDS
+from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
+from fleet.hypervisor.libvirt.xml.domain import metadata_in
+from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, manufacturing_xml
+from fleet.model.domain import Domain
+from fleet.model.driver_errors import HypervisorError, refused, unfit_request
+from fleet.model.tpm import MISSING_TPM, TpmTrouble
+from fleet.storage.guests import GuestStorage
+from fleet.storage.pool import GuestVolumes
+
+SWTPM_END_SECONDS: Final = 5.0  # it outlives its QEMU for a moment
+POLL_SECONDS: Final = 0.05
+_BLOB_HEADER: Final = struct.Struct(">6xI")  # `blobheader` in swtpm's swtpm_nvstore.c ends with the size of the file
+
+
+class GuestTpm:
+    def __init__(self, link: LibvirtConnection, storage: GuestStorage, files: TpmFiles) -> None:
+        self.files = files
+        self._link = link
+        self._storage = storage
+        self._troubles: dict[str, TpmTrouble] = {}  # by uuid, like the locks
+        self._locks: dict[str, threading.RLock] = {}  # an older copy must not overtake a newer one
+
+    def trouble_of(self, uuid: str) -> TpmTrouble | None:
+        return self._troubles.get(uuid)
+
+    def provide(self, spec: DomainSpec, *, replaces_missing: bool) -> None:
+        """Give a domain without a process its first TPM."""
+
+        def provide(domain: Any) -> None:
+            guest = self._link.definition(domain).domain
+            if domain.isActive() or guest.adopted or (domain.hasManagedSaveImage() and not guest.had_tpm):
+                return
+            root = self._storage.online(spec.uuid, [guest.pool])[guest.pool]
+            may_make = replaces_missing or not (guest.had_tpm or spec.had_tpm)
+            if not self.install(spec.uuid, root) and may_make:
+                self._make(domain.connect(), spec.uuid, root)
+            self._mark(domain)
+
+        self._link.on_domain(spec.uuid, provide, START_SECONDS, lane=Lane.JOB)
+
+    def provide_for_new_domain(self, spec: DomainSpec, root: GuestVolumes) -> DomainSpec:
+        """A guest whose state is missing is only defined, so that its owner can choose what happens."""
+        if not spec.virtual_hardware.tpm and not spec.had_tpm:
+            return spec
+        if not self.install(spec.uuid, root):
+            if spec.had_tpm:
+                return replace(spec, starts=spec.starts and not spec.virtual_hardware.tpm)
+            make = partial(self._make, uuid=spec.uuid, root=root)
+            self._link.call(make, START_SECONDS, lane=Lane.GUEST, uuid=spec.uuid)
+        return replace(spec, had_tpm=True)
+
+    def require_for_start(self, domain: Any) -> None:
+        definition = self._link.definition(domain)
+        guest = definition.domain
+        # Saved memory can have a device that the stored definition has lost since.
+        may_have_device = definition.has_tpm or (guest.had_tpm and domain.hasManagedSaveImage())
+        if guest.adopted or not may_have_device:
+            return
+        is_installed = self.install(guest.uuid, self._storage.volumes(guest.uuid, guest.pool))
+        if definition.has_tpm and not is_installed:
+            raise unfit_request(MISSING_TPM.format(instance=guest.uuid))
+
+    def install(self, uuid: str, root: GuestVolumes) -> bool:
+        """Give a guest without a process a working state. False: it has no state."""
+        with self._lock(uuid):
+            if self._working_state(uuid) is None:
+                saved_variables.load_missing(root)
+                copy = read_tpm_copy(root.folder)
+                if copy is None:
+                    self._troubles[uuid] = TpmTrouble.MISSING
+                    return False
+                self._await_swtpm(partial(self.files.write, uuid, copy))
+            if self._troubles.get(uuid) is TpmTrouble.MISSING:
+                del self._troubles[uuid]
+            return True
+
+    def copy(self, uuid: str, root: GuestVolumes) -> None:
+        """Bring the copy in the folder up to date. Only for a guest that belongs on this node."""
+        with self._lock(uuid):
+            state = self._working_state(uuid)
+            if state is None:
+                saved_variables.load_missing(root)
+            else:
+                write_tpm_copy(root.folder, state)
+
+    def copy_of(self, guest: Domain) -> bytes | None:
+        """`copy`, and return the state."""
+        if not guest.had_tpm:
+            return None
+        root = self._storage.volumes(guest.uuid, guest.pool)
+        self.copy(guest.uuid, root)
+        return read_tpm_copy(root.folder)
+
+    def copy_to(self, guest: Domain, folder: Path) -> None:
+        state = self.copy_of(guest)
+        if state is not None:
+            write_tpm_copy(folder, state)
+
+    @contextmanager
+    def reporting(self, guest: Domain) -> Iterator[None]:
+        """Note the outcome of a block that saves the state in the pool."""
+        if not guest.had_tpm:
+            yield
+            return
+        try:
+            yield
+            has_state = read_tpm_copy(self._storage.variables_folder(guest.uuid, guest.disks)) is not None
+        except HypervisorError:
+            self._troubles[guest.uuid] = TpmTrouble.NOT_COPIED
+            raise
+        if has_state:
+            self._troubles.pop(guest.uuid, None)
+        else:
+            self._troubles[guest.uuid] = TpmTrouble.MISSING
+
+    def must_travel(self, domain: Any, shared_pools: frozenset[str]) -> bool:
+        """Prepare a migration. Return whether the paused process of a stopped guest needs the device."""
+        definition = self._link.definition(domain)
+        guest = definition.domain
+        if not guest.had_tpm:
+            return False
+        root = self._storage.volumes(guest.uuid, guest.pool)
+        if not domain.isActive():
+            return self.install(guest.uuid, root)
+        if not definition.has_tpm and guest.pool not in shared_pools and self.copy_of(guest) is not None:
+            raise refused("only a stopped guest takes the state of a TPM along that is switched off; stop it first")
+        return False
+
+    def give_way(self, uuid: str, root: GuestVolumes) -> None:
+        """Let the copy count from now on, because a restore is about to replace it."""
+        with self._lock(uuid):
+            self.copy(uuid, root)
+            saved_variables.save(root)
+            self.remove(uuid)
+
+    def follow_restore(self, uuid: str) -> None:
+        """Until the working state is back, a start with `virsh` would make a new TPM."""
+
+        def install(domain: Any) -> None:
+            guest = self._link.definition(domain).domain
+            if not domain.isActive() and self.install(uuid, self._storage.volumes(uuid, guest.pool)):
+                self._mark(domain)
+
+        self._link.on_domain(uuid, install, START_SECONDS, lane=Lane.JOB)
+
+    def remove(self, uuid: str) -> None:
+        """Remove the working state of a guest without a process."""
+        with self._lock(uuid):
+            self._await_swtpm(partial(self.files.remove, uuid))
+            self._troubles.pop(uuid, None)
+
+    def remove_rest(self, uuid: str) -> None:
+        """For a guest without a domain, which may never have had a TPM. Its next arrival here tries again."""
+        with suppress(HypervisorError):
+            if self.files.is_usable():
+                self.remove(uuid)
+        self._locks.pop(uuid, None)
+
+    def _make(self, connection: Any, uuid: str, root: GuestVolumes) -> None:
+        """A domain of its own makes the state, so that the pool has the copy before the guest can seal a secret."""
+        lib = self._link.libvirt
+        maker_uuid = str(uuid4())
+        xml = manufacturing_xml(PROBE_PREFIX + maker_uuid, maker_uuid, self._link.host(connection))
+        maker = connection.createXML(xml, lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY)
+        try:
+            state = self._working_state(maker_uuid)
+        finally:
+            maker.destroy()
+        if state is None:
+            raise refused(f"libvirt does not keep the states of TPMs where the worker looks ({self.files.access.path})")
+        with self._lock(uuid):
+            write_tpm_copy(root.folder, state)
+            saved_variables.save(root)
+            self.install(uuid, root)
+
+    def _mark(self, domain: Any) -> None:
+        lib = self._link.libvirt
+        stored = metadata_in(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+        if TPM_MARK not in stored:
+            metadata.write(lib, domain, {**stored, TPM_MARK: "yes"}, lib.VIR_DOMAIN_AFFECT_CONFIG)
+            self._link.changed(domain.UUIDString())
+
+    def _working_state(self, uuid: str) -> bytes | None:
+        """swtpm does not sync its file, so a power cut can leave a part of it. That counts as no state."""
+        state = self.files.read(uuid)
+        if state is None or len(state) < _BLOB_HEADER.size:
+            return None
+        (size_bytes,) = _BLOB_HEADER.unpack_from(state)
+        return state if size_bytes == len(state) else None
+
+    def _await_swtpm(self, change: partial[None]) -> None:
+        deadline = time.monotonic() + SWTPM_END_SECONDS
+        while True:
+            try:
+                change()
+            except HypervisorError as error:
+                if not error.transient or time.monotonic() > deadline:
+                    raise
+                time.sleep(POLL_SECONDS)
+            else:
+                return
+
+    def _lock(self, uuid: str) -> threading.RLock:
+        return self._locks.setdefault(uuid, threading.RLock())
