@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
+from fleet.hypervisor.libvirt.boot.tpm_folder import TpmFolder
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.connection import import_libvirt
@@ -64,7 +66,14 @@ def open_driver(
         images=images,
         migration_uri=migration_uri,
         firmware_descriptors=(folder / "firmware",),
+        tpm_files=_tpm_files_of(uri),
     )
+
+
+def _tpm_files_of(uri: str) -> TpmFiles | None:
+    """A worker inside an embedded host finds the folder by its environment, which this process lacks."""
+    state, socket, _ = uri.partition("/session?socket=")[2].partition("/run/libvirt/")
+    return TpmFiles(TpmFolder(Path(state, "etc/libvirt/qemu/swtpm"))) if socket else None
 
 
 def marked_pool(folder: Path, storage: str = "") -> PoolLocation:

@@ -6,6 +6,7 @@ from uuid import UUID
 
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
+from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.api.hardware_schemas import InstanceHardware, instance_hardware
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
@@ -125,6 +126,7 @@ class InstanceAnswer(ResponseModel):
     pending_hardware: dict[str, str | bool] = Field(
         description="The values of `virtual_hardware` that await that start"
     )
+    tpm_missing: bool = Field(description="The state of its TPM is missing, so only a start with `new_tpm` works")
     snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")
     snapshot_every_seconds: int = source("request.snapshot_every_seconds", 0, "0: it has no schedule")
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
@@ -249,6 +251,7 @@ class StartBody(StrictModel):
     boot: Literal["disk", "cdrom"] = Field(
         "disk", description="`cdrom`: a stopped guest tries drive 1 first, once. Its next reboot begins with its disk"
     )
+    new_tpm: bool = Field(False, description="If the state of its TPM is missing, make a new TPM, without the secrets")
 
 
 class StopBody(StrictModel):
@@ -301,6 +304,7 @@ def instance_answer(view: InstanceView, held: Assignment | None = None, lacks: S
         view,
         snapshot_keep=keep,
         virtual_hardware=VirtualHardwareAnswer.of(view.virtual_hardware),
+        tpm_missing=view.virtual_hardware.tpm and view.guest.get(TPM_TROUBLE) == TpmTrouble.MISSING,
         mac_addresses=macs,
         interfaces=_interface_answers(view, macs),
         waiting=waiting,

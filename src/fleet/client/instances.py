@@ -353,9 +353,9 @@ class Instances:
     def explain_migration(self, instance: InstanceReference, *, node: str | None = None) -> Explanation:
         return self._explain_again(instance, reason="migrate", node=node)
 
-    def start(self, instance: InstanceReference, *, boot: str | None = None) -> Accepted:
-        """`boot="cdrom"`: a stopped guest tries drive 1 first, once."""
-        return self._act(instance, "start", without_none(boot=boot) or None)
+    def start(self, instance: InstanceReference, *, boot: str | None = None, new_tpm: bool = False) -> Accepted:
+        """`boot="cdrom"`: a stopped guest tries drive 1 first, once. `new_tpm`: replace a missing TPM."""
+        return self._act(instance, "start", without_none(boot=boot, new_tpm=new_tpm or None) or None)
 
     def insert_cdrom(self, instance: InstanceReference, image: str, *, drive: int = 1) -> DiskChange:
         """Put an ISO into a drive, in place of its disc. A guest without drives gets them at its next start."""

@@ -53,6 +53,8 @@ class ConditionKind(StrEnum):
     GUESTS_CANNOT_LEAVE = "guests_cannot_leave"
     GUESTS_LOST = "guests_lost"
     GUESTS_GONE = "guests_gone"
+    TPM_MISSING = "tpm_missing"
+    TPM_NOT_COPIED = "tpm_not_copied"
     STARTS_WAITING = "starts_waiting"
     GUEST_HALTED = "guest_halted"
     OPERATION_FAILED = "operation_failed"
@@ -160,6 +162,8 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "node", "Instances stay `lost`, although their node is back or was removed.", "FleetInstancesLost"
     ),
     ConditionKind.GUESTS_GONE: Traits("node", "Instances that had a guest are in `error`, as when its domain is gone."),
+    ConditionKind.TPM_MISSING: Traits("node", "Guests cannot start, because the state of their TPM is missing."),
+    ConditionKind.TPM_NOT_COPIED: Traits("node", "A node cannot copy the state of a guest's TPM to its pool."),
     ConditionKind.STARTS_WAITING: Traits("node", "Starts or reboots have not ended after ten minutes."),
     ConditionKind.GUEST_HALTED: Traits(
         "instance", "A guest has crashed, panicked or paused, or waits for a pool.", "FleetGuestsHalted"

@@ -321,10 +321,13 @@ def start(
     boot: Annotated[
         BootDevice | None, Option(help="cdrom: try drive 1 first, once; the next reboot begins with the disk")
     ] = None,
+    new_tpm: Annotated[
+        bool, Option("--new-tpm", help="If the state of its TPM is missing, make a new TPM, without the secrets")
+    ] = False,
 ) -> None:
     """Start stopped instances, restore sleeping ones, and resume paused ones."""
     tagged = tags.select(cli, has_names=bool(instances))
-    _change(cli, instances or tagged, waiting, "/start", without_none(boot=boot) or None)
+    _change(cli, instances or tagged, waiting, "/start", without_none(boot=boot, new_tpm=new_tpm or None) or None)
 
 
 @app.command()

@@ -125,7 +125,8 @@ class LibvirtHypervisor(Hypervisor):
         self._drives = GuestDrives(self._link, self.images)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
-        self._tpm = GuestTpm(self._link, self._storage, self.tpm_files or TpmFiles.of(self.uri))
+        self.tpm_files = self.tpm_files or TpmFiles.of(self.uri)
+        self._tpm = GuestTpm(self._link, self._storage, self.tpm_files)
         self._variables = VariableCopies(self._link, self._storage, self._tpm)
         self._measuring_room = TimeLimit(GUEST_SECONDS)
         self._access = DiskAccess(self._link, self._storage, self._tpm)
@@ -583,7 +584,7 @@ class LibvirtHypervisor(Hypervisor):
                 panic_device=known.has_panic_device,
                 board_version=known.board_version,
                 sata_disks=known.sata_disks,
-                tpm_trouble=self._tpm.trouble_of(uuid) or "",
+                tpm_trouble=self._tpm.trouble_of(known) or "",
                 networks=tuple(one.name for one in networks if one is not None),
                 io_thread=known.is_tunable and self._link.host(domain.connect()).has_safe_io_thread,
             )

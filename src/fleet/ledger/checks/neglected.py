@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.ledger.checks.troubles import IS_MISSING
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
@@ -39,6 +40,10 @@ WITH_GUEST = Sql(f"""
     WHERE i.state IN ('running', 'stopped', 'error', 'lost') AND JSON_EXTRACT(i.request, '$.external') IS NULL
         AND (i.state IN ('running', 'stopped') OR LENGTH(i.guest) > 2 OR {_WAS_CREATED})
     ORDER BY i.namespace, i.name, i.uuid
+""")
+TPM_TROUBLES = Sql(f"""
+    SELECT {_NAMES} FROM {_BY_STATE} WHERE i.state IN ('running', 'stopped')
+        AND INSTR(JSON_EXTRACT(i.guest, '$.{TPM_TROUBLE}'), :trouble) > 0
 """)
 WAITING_STARTS = Sql(f"""
     SELECT DISTINCT {_NAMES} FROM operations o FORCE INDEX (ix_operations_state_created_at)
@@ -100,6 +105,10 @@ def lost_guests(db: Database) -> dict[str, list[str]]:
 
 def gone_guests(db: Database) -> dict[str, list[str]]:
     return _names_by_node(GONE.all(db))
+
+
+def tpm_troubles(db: Database, trouble: TpmTrouble) -> dict[str, list[str]]:
+    return _names_by_node(TPM_TROUBLES.all(db, trouble=trouble.value))
 
 
 def waiting_starts(db: Database) -> dict[str, list[str]]:

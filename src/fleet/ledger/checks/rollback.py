@@ -108,6 +108,26 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0035",
+        name="the state of a TPM",  # an earlier release would leave it behind, or take it for UEFI variables
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND INSTR(JSON_EXTRACT(guest, '$.features'), '"tpm"') > 0
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="switch off the disk encryption in its guest, export a snapshot of it, and delete the instance",
+    ),
+    _Feature(
+        since="r0035",
+        name="a snapshot with the state of a TPM",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM disk_snapshots
+            WHERE state IN ('creating', 'ready') AND JSON_EXTRACT(guest_settings, '$.had_tpm') IN (1, 'true')
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="export it if you need its disks, and delete it",
+    ),
+    _Feature(
+        since="r0035",
         name="stored changes of discs",  # an earlier release cannot list the operations of such an instance
         users=Sql("""
             SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid

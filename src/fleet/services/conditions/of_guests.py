@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from fleet.ledger import takeovers
+from fleet.model.tpm import TpmTrouble
 from fleet.ledger.checks import neglected
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
@@ -28,6 +29,8 @@ def probe(db: Database) -> Probe:
         Kind.GUESTS_GONE,
         Kind.STARTS_WAITING,
         Kind.REPLACED_GUEST_RUNS,
+        Kind.TPM_MISSING,
+        Kind.TPM_NOT_COPIED,
     }
     return Probe(kinds, partial(_find, db), PAUSE_SECONDS)
 
@@ -45,6 +48,7 @@ def _find(db: Database) -> Iterator[Condition]:
             next_step=f"Run `fleet instance stop {original.full_name}`, and check its autostart with `virsh dominfo`. "
             f"To go back to the adopted guest, delete {original.successor} instead.",
         )
+    yield from _tpm_troubles(db)
     for node, names in neglected.lost_guests(db).items():
         yield Condition(
             kind=Kind.GUESTS_LOST,
@@ -76,6 +80,28 @@ def _find(db: Database) -> Iterator[Condition]:
             sentence=f"On {node}, the start of {listed(names)} has waited for more than ten minutes.",
             next_step=f"`fleet operation list --node {node}` shows what it waits for.",
             is_planned=node in in_maintenance,
+        )
+
+
+def _tpm_troubles(db: Database) -> Iterator[Condition]:
+    for node, names in neglected.tpm_troubles(db, TpmTrouble.MISSING).items():
+        yield Condition(
+            kind=Kind.TPM_MISSING,
+            key=node,
+            severity=Severity.WARNING,
+            object=node,
+            sentence=f"On {node}, the TPM's state of {counted(len(names), 'instance')} is missing: {listed(names)}.",
+            next_step="Restore a snapshot that has the state. Or give up the TPM's secrets, such as the key of an "
+            f"encrypted disk, with `fleet instance start {names[0]} --new-tpm`.",
+        )
+    for node, names in neglected.tpm_troubles(db, TpmTrouble.NOT_COPIED).items():
+        yield Condition(
+            kind=Kind.TPM_NOT_COPIED,
+            key=node,
+            severity=Severity.WARNING,
+            object=node,
+            sentence=f"Node {node} cannot copy the TPM of {listed(names)}, so an evacuation could lose secrets.",
+            next_step="`journalctl -u sf-worker -u sf-tpm` on it gives the cause. Check that the pool has room.",
         )
 
 

@@ -36,7 +36,7 @@ from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
-from fleet.hypervisor.libvirt.xml.domain import metadata_in
+from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, metadata_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, manufacturing_xml
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import HypervisorError, refused, unfit_request
@@ -57,8 +57,11 @@ class GuestTpm:
         self._troubles: dict[str, TpmTrouble] = {}  # by uuid, like the locks
         self._locks: dict[str, threading.RLock] = {}  # an older copy must not overtake a newer one
 
-    def trouble_of(self, uuid: str) -> TpmTrouble | None:
-        return self._troubles.get(uuid)
+    def trouble_of(self, definition: ParsedDomain) -> TpmTrouble | None:
+        trouble = self._troubles.get(definition.domain.uuid)
+        if trouble is TpmTrouble.MISSING and not (definition.has_tpm and definition.domain.had_tpm):
+            return None  # it keeps no guest from starting
+        return trouble
 
     def provide(self, spec: DomainSpec, *, replaces_missing: bool) -> None:
         """Give a domain without a process its first TPM."""

@@ -1,8 +1,11 @@
 """What the ledger keeps of a node's report about a guest, and what follows from these facts."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
+from fleet.ledger.records.instances import InstanceChange
+from fleet.model.lifecycle import InstanceState
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features, present_hardware
@@ -13,7 +16,7 @@ from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
 from fleet.model.network import NETWORKS_MAX
-from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
+from fleet.model.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
@@ -32,6 +35,13 @@ def has_own_disk(instance: InstanceView) -> bool:
 def had_tpm(instance: InstanceView) -> bool:
     """Whether a TPM was ever made for it. Each new domain gets this fact, so it outlasts nodes and `--no-tpm`."""
     return Feature.TPM in instance.guest.get("features", ())
+
+
+def with_missing_tpm(arrival: InstanceChange, guest: GuestInfo | None) -> InstanceChange:
+    """Correct the change for a new domain that its node has only defined, because the state of its TPM is missing."""
+    if guest is None or guest.tpm_trouble != TpmTrouble.MISSING:
+        return arrival
+    return replace(arrival, to_state=InstanceState.STOPPED, error=MISSING_TPM.format(instance=arrival.uuid))
 
 
 def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Final
 
+from fleet.services.operations.engine.guest_facts import with_missing_tpm
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import operations
@@ -199,7 +200,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         descent=descent,
         unconfirmed_disks=() if instance.unconfirmed_disks else None,
     )
-    changes: list[InstanceChange | OperationUpdate] = [arrived, *clean.end_doubts(operation.db, instance.uuid)]
+    changes: list[InstanceChange | OperationUpdate] = [with_missing_tpm(arrived, guest), *clean.end_doubts(operation.db, instance.uuid)]
     data_disks = disk_actions.data_disks_of(actions)
     if actions and data_disks != instance.data_disks:
         # The size is written again, because `SettleMove` takes any growth in the root disk's pool for its own.

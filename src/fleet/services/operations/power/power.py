@@ -6,6 +6,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
+from fleet.names import qualified
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
@@ -75,11 +76,12 @@ def change_power(
     force: bool = False,
     shutdown_seconds: int | None = None,
     from_disc: bool = False,
+    new_tpm: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
     """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
     accepted = queue_power_change(
-        ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, from_disc=from_disc, by=by
+        ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, from_disc=from_disc, new_tpm=new_tpm, by=by
     )
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
@@ -110,6 +112,7 @@ def queue_power_change(
     force: bool = False,
     shutdown_seconds: int | None = None,
     from_disc: bool = False,
+    new_tpm: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
     """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest.
@@ -128,6 +131,9 @@ def queue_power_change(
             require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
         if from_disc:
             disc_boot.require_possible(situation)
+        if new_tpm and not instance.virtual_hardware.tpm:
+            remedy = f"`fleet instance update {qualified(instance.namespace, instance.name)} --tpm`"
+            raise Conflict(f"the instance has no TPM; give it one with {remedy}")
         last = situation.last_power_change(kind)
         replaced = _replaced_stop(queue, last, shutdown_seconds) if kind is OperationKind.STOP else []
         if not replaced and _is_redundant(kind, situation):
@@ -138,7 +144,7 @@ def queue_power_change(
         timeout_seconds = shutdown_seconds or instance.shutdown_seconds
         if is_graceful and timeout_seconds != SHUTDOWN_SECONDS_DEFAULT:
             require_feature(ctx.database, instance.node, Feature.SHUTDOWN_TIMEOUT)
-        params = PowerParams(shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc)
+        params = PowerParams(shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc, new_tpm=new_tpm)
         operation = NewOperation(
             uuid=ctx.new_uuid(),
             kind=kind,
@@ -150,9 +156,10 @@ def queue_power_change(
             params=params.stored() or None,
             deadline_seconds=HARD_REBOOT_DEADLINE_SECONDS if is_hard_reboot else None,
         )
-        event = Event(
-            "instance", uuid, f"instance {kind} requested", {"operation": operation.uuid, "force": force}, by=by
-        )
+        payload = {"operation": operation.uuid, "force": force}
+        if new_tpm:
+            payload["new_tpm"] = True
+        event = Event("instance", uuid, f"instance {kind} requested", payload, by=by)
         unchanged = InstanceChange(uuid=uuid, states={instance.state}, on_node=instance.node_id)
         changes = (unchanged, *replaced, *_overtaken(queue, kind, force=force))
         plan = Plan(changes=changes, operation=operation, events=(event,))

@@ -1,0 +1,356 @@
+"""Guests with a TPM on real QEMU and swtpm. Each test plants a secret, and asks a swtpm whether it is still there."""
+
+import stat
+from dataclasses import asdict, replace
+
+import pytest
+
+from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.ledger.checks import neglected
+from fleet.ledger.records import images
+from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.image import Firmware
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import WorkResult
+from fleet.model.pool_setting import RbdLocation
+from fleet.model.storage_pools import PoolSample
+from fleet.model.tpm import TpmTrouble
+from fleet.model.update import InstanceUpdate
+from fleet.services.operations.changes.update import update_instance
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
+from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.storage.firmware_state import FirmwareState
+from fleet.storage.home import TPM_STATE, VARIABLES
+from tests.hypervisor import libvirt_rig
+from tests.hypervisor.libvirt_driver import marked_pool, move_root, put_firmware, put_tiny, watching_variables
+from tests.hypervisor.libvirt_rig import NAMES, cached_image, use_libvirt
+from tests.servers import wait_until
+from tests.support.guests.tpm_secret import read_in_guest, secret_of, with_secret, write_in_guest
+from tests.support.rigs.disk_snapshots import store_of, take
+from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
+
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("swtpm")]
+
+hosts = libvirt_rig.hosts
+uris = libvirt_rig.uris
+ceph_hosts = libvirt_rig.ceph_hosts
+ceph_uris = libvirt_rig.ceph_uris
+rig = libvirt_rig.rig
+
+SECRET = b"first secret"
+LATER = b"later secret"
+
+
+class Guest:
+    def __init__(self, rig, uuid):
+        self.rig = rig
+        self.uuid = uuid
+
+    @classmethod
+    def create(cls, rig, firmware=Firmware.BIOS, **fields):
+        """It is stopped, and its TPM has `SECRET`."""
+        images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=firmware))
+        guest = cls(rig, running(rig, "n1", image="i", memory_mb=96, virtual_hardware={"tpm": True}, **fields))
+        guest.stop()
+        guest.plant(SECRET)
+        return guest
+
+    @property
+    def instance(self):
+        return self.rig.instance(self.uuid)
+
+    @property
+    def driver(self):
+        return self.rig.driver(self.instance.node)
+
+    @property
+    def volumes(self):
+        return self.driver.pools[self.instance.pool].volumes(self.uuid)
+
+    def working_state(self, node=None):
+        return self.rig.driver(node or self.instance.node).tpm_files.read(self.uuid)
+
+    def secret(self):
+        return secret_of(self.working_state())
+
+    def has_device(self):
+        return "<tpm " in import_libvirt()[0].open(self.driver.uri).lookupByUUIDString(self.uuid).XMLDesc(0)
+
+    def plant(self, secret):
+        self.driver.tpm_files.write(self.uuid, with_secret(self.working_state(), secret))
+
+    def lose_state(self):
+        self.driver.tpm_files.remove(self.uuid)
+        (self.volumes.folder / TPM_STATE).unlink()
+
+    def finish(self, operation):
+        assert carry_on(self.rig, operation) is WorkResult.DONE, self.rig.operation(operation).error
+
+    def start(self, **options):
+        self.finish(change_power(self.rig.context, self.uuid, None, OperationKind.START, **options).operation_id)
+
+    def refused_start(self):
+        operation = power(self.rig, self.uuid, "start")
+        assert carry_on(self.rig, operation) is WorkResult.FAILED
+        return self.rig.operation(operation).error
+
+    def stop(self):
+        self.finish(power(self.rig, self.uuid, "stop", force=True))
+
+    def move(self, node):
+        self.finish(begin(self.rig, self.uuid, node))
+        clean(self.rig, self.uuid)
+
+    def switch(self, *, tpm):
+        update_instance(self.rig.context, self.uuid, None, InstanceUpdate(virtual_hardware={"tpm": tpm}))
+
+    def restore(self, snapshot):
+        self.finish(restore_instance(self.rig.context, self.uuid, None, snapshot.uuid).operation_id)
+
+    def evacuate(self, **options):
+        self.rig.elect()
+        assert self.rig.run(self.rig.evacuate(self.instance.node, **options)).state == "done"
+
+
+def on_folders(rig, uris, host_packages, storage=None, **pools):
+    for name in NAMES:
+        put_firmware(host_packages, rig.folder / name)
+    use_libvirt(rig, uris, shared=storage is not None, **pools)
+    rig.publish(storage=storage)
+
+
+def test_secret_of_a_running_guest_is_copied_and_outlasts_a_migration_and_a_sleep(rig, uris, host_packages, tiny_image):
+    """The folder is shared, on which two swtpm could not both lock a state."""
+    on_folders(rig, uris, host_packages, "nfs")
+    for name in NAMES:
+        image = put_tiny(tiny_image, rig.folder / name)
+    images.add(rig.db, replace(image, arch="amd64"))
+    guest = Guest(rig, running(rig, "n1", image="tiny", memory_mb=128, virtual_hardware={"tpm": True}))
+    wait_until(lambda: b"FLEET-UP" in guest.driver.console(guest.uuid, 0, 2**20).content, seconds=240, what="the boot")
+    copy = guest.volumes.folder / TPM_STATE
+
+    with watching_variables(guest.driver):
+        write_in_guest(guest.driver, guest.uuid, SECRET)
+        wait_until(lambda: SECRET in copy.read_bytes(), seconds=50, what="the copy")
+    guest.move("n2")
+    guest.driver.save(guest.uuid, lambda _report: None, lambda: False)
+    guest.driver.start(guest.uuid)
+
+    assert read_in_guest(guest.driver, guest.uuid) == SECRET
+    assert stat.S_IMODE(copy.stat().st_mode) == 0o600
+    assert guest.working_state("n1") is None
+
+
+def test_stopped_guest_takes_its_state_along_with_copied_disks_also_while_the_tpm_is_off(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+
+    guest.move("n2")
+    assert guest.secret() == SECRET
+    assert secret_of((guest.volumes.folder / TPM_STATE).read_bytes()) == SECRET
+
+    guest.switch(tpm=False)
+    guest.start()
+    assert not guest.has_device()
+    refused = begin(rig, guest.uuid, "n1")
+    assert carry_on(rig, refused) is WorkResult.FAILED
+    assert "stop it first" in rig.operation(refused).error
+    clean(rig, guest.uuid)
+
+    guest.stop()
+    guest.move("n1")
+    guest.switch(tpm=True)
+    guest.start()
+    assert guest.has_device()
+    assert guest.secret() == SECRET
+    assert guest.working_state("n2") is None
+
+    guest.finish(delete_instance(rig.context, guest.uuid, None).operation_id)
+    assert guest.working_state("n1") is None
+    assert not list(rig.folder.rglob(TPM_STATE))
+
+
+def test_evacuation_takes_the_copy_and_not_the_state_of_an_earlier_stay(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages, "nfs")
+    guest = Guest.create(rig)
+    rig.driver("n2").tpm_files.write(guest.uuid, guest.working_state())
+    guest.plant(LATER)
+    guest.start()
+    watch(rig, guest.uuid)
+
+    guest.evacuate()
+    assert guest.secret() == LATER
+
+    guest.stop()
+    guest.plant(b"on the new node")
+    watch(rig, guest.uuid)
+    rig.revive("n1", storage="nfs")
+    assert secret_of((guest.volumes.folder / TPM_STATE).read_bytes()) == b"on the new node"
+    assert guest.working_state("n1") is None
+
+
+def test_guest_whose_state_went_with_its_node_starts_only_on_request(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    guest.start()
+
+    guest.evacuate(rebuild=True)
+
+    assert guest.instance.state == "stopped"
+    assert "--new-tpm" in guest.instance.error
+    assert rig.states("n2") == {"i": "shut_off"}
+    assert "--new-tpm" in guest.refused_start()
+    assert guest.working_state() is None
+    assert list(neglected.tpm_troubles(rig.db, TpmTrouble.MISSING)) == ["n2"]
+
+    guest.start(new_tpm=True)
+    assert guest.secret() is None
+    assert not neglected.tpm_troubles(rig.db, TpmTrouble.MISSING)
+
+
+def test_move_of_a_stopped_guest_makes_no_tpm(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    guest.lose_state()
+
+    guest.move("n2")
+
+    assert "--new-tpm" in guest.refused_start()
+
+
+def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packages, monkeypatch):
+    on_folders(rig, uris, host_packages)
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64"))
+    guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
+    guest.stop()
+    guest.switch(tpm=True)
+    start = guest.driver.start
+    known = []
+
+    def note_and_start(*arguments):
+        known.append(("tpm" in guest.instance.guest.get("features", ()), (guest.volumes.folder / TPM_STATE).exists()))
+        start(*arguments)
+
+    monkeypatch.setattr(guest.driver, "start", note_and_start)
+    guest.start()
+
+    assert known == [(True, True)]
+    assert guest.has_device()
+
+
+def test_damaged_state_is_never_replaced_by_a_new_tpm(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    watch(rig, guest.uuid)
+    state = guest.working_state()
+
+    guest.driver.tpm_files.write(guest.uuid, state[:1000])  # as after a power cut
+    watch(rig, guest.uuid)
+    guest.start(new_tpm=True)
+    assert guest.secret() == SECRET
+
+    # After swtpm's headers, libtpms has its format's version, a magic, and the oldest version that can read it.
+    guest.stop()
+    of_newer_libtpms = state[:16] + b"\x7f\xff" + state[18:22] + b"\x7f\xff" + state[24:]
+    guest.driver.tpm_files.write(guest.uuid, of_newer_libtpms)
+    assert "TPM" in guest.refused_start()
+    assert guest.working_state() == of_newer_libtpms
+
+
+def test_failing_copy_is_reported_until_it_works(rig, uris, host_packages, monkeypatch):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+
+    def fail(*_arguments):
+        raise HypervisorError(Fault.REFUSED, "the pool is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("fleet.hypervisor.libvirt.boot.guest_tpm.write_tpm_copy", fail)
+        watch(rig, guest.uuid)
+        watch(rig, guest.uuid)
+    assert list(neglected.tpm_troubles(rig.db, TpmTrouble.NOT_COPIED)) == ["n1"]
+
+    watch(rig, guest.uuid)
+    watch(rig, guest.uuid)
+    assert not neglected.tpm_troubles(rig.db, TpmTrouble.NOT_COPIED)
+
+
+def write_mark(guest, mark):
+    """The end of the firmware's spare area, which it needs only when the variable store is full."""
+    with (guest.volumes.folder / VARIABLES).open("r+b") as file:
+        file.seek(-4096, 2)
+        file.write(mark)
+
+
+def assert_copies_have_both_parts(rig, guest):
+    """The same TPM with other variables would not unseal."""
+    write_mark(guest, b"first mark")
+    snapshot = take(rig, guest.uuid)
+    assert store_of(rig).manifest(snapshot.uuid).format == 4
+    guest.plant(LATER)
+    write_mark(guest, b"later mark")
+
+    fork = forked(rig, guest.uuid)
+    guest.finish(fork.operation_id)
+    guest.restore(snapshot)
+    created = Guest(rig, running(rig, "n2", snapshot=snapshot.uuid, name="copy", memory_mb=96))
+
+    expected = {guest: (SECRET, b"first"), created: (SECRET, b"first"), Guest(rig, fork.uuid): (LATER, b"later")}
+    for owner, (secret, mark) in expected.items():
+        assert owner.secret() == secret
+        assert mark + b" mark" in read_variables(owner.volumes.folder)
+    for file in rig.folder.glob("n?/**/*"):
+        if file.is_file() and file.stat().st_size < 2**20 and b" secret" in file.read_bytes():
+            assert stat.S_IMODE(file.stat().st_mode) == 0o600, file
+
+
+def test_snapshot_and_fork_take_the_state_with_the_variables(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    assert_copies_have_both_parts(rig, Guest.create(rig, Firmware.UEFI))
+
+
+def test_snapshot_of_a_guest_without_its_state_brings_no_new_tpm(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    guest.lose_state()
+
+    created = Guest(rig, running(rig, "n2", snapshot=take(rig, guest.uuid).uuid, name="copy", memory_mb=96))
+
+    assert created.instance.state == "stopped"
+    assert "--new-tpm" in created.refused_start()
+
+
+def test_copy_follows_the_root_disk_to_another_pool(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages, fast=marked_pool(rig.folder / "fast"))
+    guest = Guest.create(rig)
+    guest.start()
+
+    move_root(guest.driver, guest.uuid, "fast")
+
+    [copy] = rig.folder.rglob(TPM_STATE)
+    assert copy.parent == rig.folder / "fast" / guest.uuid
+    assert secret_of(copy.read_bytes()) == SECRET
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1800)
+@pytest.mark.usefixtures("ceph_commands")
+def test_pool_without_files_has_both_parts_in_one_copy(rig, ceph_uris, ceph, host_packages):
+    for name in NAMES:
+        put_firmware(host_packages, rig.folder / name)
+    use_libvirt(rig, ceph_uris, shared=False, ceph=ceph.node_settings, vms=RbdLocation("vms", "ceph"))
+    rig.publish(storage_pools={"vms": asdict(PoolSample(storage="ceph", total_gb=100, foreign_gb=0))})
+    guest = Guest.create(rig, Firmware.UEFI, pool="vms")
+    assert_copies_have_both_parts(rig, guest)
+
+    guest.switch(tpm=False)
+    guest.start()
+    guest.move("n2")
+    guest.stop()
+    watch(rig, guest.uuid)
+
+    saved = FirmwareState.unpack(guest.volumes.saved_variables())
+    assert secret_of(saved.tpm) == SECRET
+    assert b"first mark" in saved.variables
