@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
-from fleet.hypervisor.libvirt.boot.tpm_folder import TpmFolder
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
+from fleet.hypervisor.libvirt.boot.tpm_folder import TpmFolder
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk

@@ -6,7 +6,6 @@ from uuid import UUID
 
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
-from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.api.hardware_schemas import InstanceHardware, instance_hardware
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
@@ -27,6 +26,7 @@ from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.migration import BANDWIDTH_MB_MAX
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.snapshot_coverage import PolicyUse
+from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.model.update import affinity_of
 
 

@@ -292,7 +292,9 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBod
     """
     from_disc = body.boot == "cdrom"
     return accepted_response(
-        change_power(ctx, uuid, caller.scope, OperationKind.START, from_disc=from_disc, new_tpm=body.new_tpm, by=caller.by)
+        change_power(
+            ctx, uuid, caller.scope, OperationKind.START, from_disc=from_disc, new_tpm=body.new_tpm, by=caller.by
+        )
     )
 
 

@@ -8,13 +8,13 @@ from functools import partial
 from typing import Final
 
 from fleet.ledger import takeovers
-from fleet.model.tpm import TpmTrouble
 from fleet.ledger.checks import neglected
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import summaries
 from fleet.model.condition import Condition, Severity, one_line
 from fleet.model.condition import ConditionKind as Kind
+from fleet.model.tpm import TpmTrouble
 from fleet.placement.explain.explanation import counted
 from fleet.services.conditions.probes import Probe
 from fleet.services.tasks.steps import listed

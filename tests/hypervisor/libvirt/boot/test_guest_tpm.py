@@ -1,5 +1,6 @@
 """Guests with a TPM on real QEMU and swtpm. Each test plants a secret, and asks a swtpm whether it is still there."""
 
+import secrets
 import stat
 from dataclasses import asdict, replace
 
@@ -26,12 +27,13 @@ from fleet.storage.home import TPM_STATE, VARIABLES
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, put_firmware, put_tiny, watching_variables
 from tests.hypervisor.libvirt_rig import NAMES, cached_image, use_libvirt
+from tests.provision import SWTPM, required
 from tests.servers import wait_until
 from tests.support.guests.tpm_secret import read_in_guest, secret_of, with_secret, write_in_guest
-from tests.support.rigs.disk_snapshots import store_of, take
+from tests.support.rigs.disk_snapshots import store_of, taken
 from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("swtpm")]
+pytestmark = pytest.mark.system
 
 hosts = libvirt_rig.hosts
 uris = libvirt_rig.uris
@@ -43,15 +45,20 @@ SECRET = b"first secret"
 LATER = b"later secret"
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _swtpm():
+    required(SWTPM)
+
+
 class Guest:
     def __init__(self, rig, uuid):
         self.rig = rig
         self.uuid = uuid
 
     @classmethod
-    def create(cls, rig, firmware=Firmware.BIOS, **fields):
+    def create(cls, rig, **fields):
         """It is stopped, and its TPM has `SECRET`."""
-        images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=firmware))
+        images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
         guest = cls(rig, running(rig, "n1", image="i", memory_mb=96, virtual_hardware={"tpm": True}, **fields))
         guest.stop()
         guest.plant(SECRET)
@@ -126,8 +133,8 @@ def test_secret_of_a_running_guest_is_copied_and_outlasts_a_migration_and_a_slee
     on_folders(rig, uris, host_packages, "nfs")
     for name in NAMES:
         image = put_tiny(tiny_image, rig.folder / name)
-    images.add(rig.db, replace(image, arch="amd64"))
-    guest = Guest(rig, running(rig, "n1", image="tiny", memory_mb=128, virtual_hardware={"tpm": True}))
+    images.add(rig.db, replace(image, arch="amd64", firmware=Firmware.UEFI))
+    guest = Guest(rig, running(rig, "n1", image="tiny", memory_mb=192, virtual_hardware={"tpm": True}))
     wait_until(lambda: b"FLEET-UP" in guest.driver.console(guest.uuid, 0, 2**20).content, seconds=240, what="the boot")
     copy = guest.volumes.folder / TPM_STATE
 
@@ -222,7 +229,7 @@ def test_move_of_a_stopped_guest_makes_no_tpm(rig, uris, host_packages):
 
 def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packages, monkeypatch):
     on_folders(rig, uris, host_packages)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64"))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
     guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
     guest.stop()
     guest.switch(tpm=True)
@@ -287,7 +294,7 @@ def write_mark(guest, mark):
 def assert_copies_have_both_parts(rig, guest):
     """The same TPM with other variables would not unseal."""
     write_mark(guest, b"first mark")
-    snapshot = take(rig, guest.uuid)
+    snapshot = taken(rig, guest.uuid)
     assert store_of(rig).manifest(snapshot.uuid).format == 4
     guest.plant(LATER)
     write_mark(guest, b"later mark")
@@ -308,7 +315,7 @@ def assert_copies_have_both_parts(rig, guest):
 
 def test_snapshot_and_fork_take_the_state_with_the_variables(rig, uris, host_packages):
     on_folders(rig, uris, host_packages)
-    assert_copies_have_both_parts(rig, Guest.create(rig, Firmware.UEFI))
+    assert_copies_have_both_parts(rig, Guest.create(rig))
 
 
 def test_snapshot_of_a_guest_without_its_state_brings_no_new_tpm(rig, uris, host_packages):
@@ -316,7 +323,7 @@ def test_snapshot_of_a_guest_without_its_state_brings_no_new_tpm(rig, uris, host
     guest = Guest.create(rig)
     guest.lose_state()
 
-    created = Guest(rig, running(rig, "n2", snapshot=take(rig, guest.uuid).uuid, name="copy", memory_mb=96))
+    created = Guest(rig, running(rig, "n2", snapshot=taken(rig, guest.uuid).uuid, name="copy", memory_mb=96))
 
     assert created.instance.state == "stopped"
     assert "--new-tpm" in created.refused_start()
@@ -337,12 +344,14 @@ def test_copy_follows_the_root_disk_to_another_pool(rig, uris, host_packages):
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 @pytest.mark.usefixtures("ceph_commands")
-def test_pool_without_files_has_both_parts_in_one_copy(rig, ceph_uris, ceph, host_packages):
+def test_pool_without_files_has_both_parts_in_one_copy(rig, ceph_uris, ceph):
     for name in NAMES:
-        put_firmware(host_packages, rig.folder / name)
-    use_libvirt(rig, ceph_uris, shared=False, ceph=ceph.node_settings, vms=RbdLocation("vms", "ceph"))
-    rig.publish(storage_pools={"vms": asdict(PoolSample(storage="ceph", total_gb=100, foreign_gb=0))})
-    guest = Guest.create(rig, Firmware.UEFI, pool="vms")
+        put_firmware(ceph.packages, rig.folder / name)
+    access = {**ceph.node_settings(), "CEPH_FLEET_ID": secrets.token_hex(4)}
+    use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=RbdLocation("vms", "ceph"))
+    pool = PoolSample(storage="ceph", total_gb=100, foreign_gb=0, identity="fsid/1/id", client_addresses=["127.0.0.1"])
+    rig.publish(storage_pools={"vms": asdict(pool)})
+    guest = Guest.create(rig, pool="vms")
     assert_copies_have_both_parts(rig, guest)
 
     guest.switch(tpm=False)

@@ -42,7 +42,7 @@ from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.boot import boot_settings
 from fleet.services.operations.creation.new_instance import Created, place_new, prepare, replayed
 from fleet.services.operations.engine.definition import Definition, definition_of
-from fleet.services.operations.engine.guest_facts import facts_of
+from fleet.services.operations.engine.guest_facts import facts_of, with_missing_tpm
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, settled_sizes
 from fleet.services.operations.engine.undo import failed_fork
@@ -298,8 +298,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     copy = operation.instance()
     if source and copy and source.disk_ids != copy.disk_ids:
         running = replace(running, disk_ids=disk_identity.of_listed(source.disk_ids, copy.data_disks))
+    arrival = with_missing_tpm(running, guest)
     event = operation.event("instance forked", forked_from=source_uuid, attempts=leased.attempts)
-    return operation.settle(Plan(charge=SettleCharge(leased.instance_uuid), changes=(running,), events=(event,)))
+    return operation.settle(Plan(charge=SettleCharge(leased.instance_uuid), changes=(arrival,), events=(event,)))
 
 
 @operation_call("fork.undone", OperationKind.FORK)

@@ -4,10 +4,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from fleet.ledger.records.instances import InstanceChange
-from fleet.model.lifecycle import InstanceState
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features, present_hardware
 from fleet.model.board import BOARD_VERSION, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
@@ -15,6 +13,7 @@ from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
+from fleet.model.lifecycle import InstanceState
 from fleet.model.network import NETWORKS_MAX
 from fleet.model.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
 

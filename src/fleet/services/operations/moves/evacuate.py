@@ -3,7 +3,6 @@
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.services.operations.engine.guest_facts import with_missing_tpm
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import operations
@@ -37,7 +36,7 @@ from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.engine.definition import Definition, definition_from, definition_of
-from fleet.services.operations.engine.guest_facts import facts_of, facts_with_disk
+from fleet.services.operations.engine.guest_facts import facts_of, facts_with_disk, with_missing_tpm
 from fleet.services.operations.engine.held_operation import (
     OVERDUE,
     Details,
@@ -200,7 +199,10 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         descent=descent,
         unconfirmed_disks=() if instance.unconfirmed_disks else None,
     )
-    changes: list[InstanceChange | OperationUpdate] = [with_missing_tpm(arrived, guest), *clean.end_doubts(operation.db, instance.uuid)]
+    changes: list[InstanceChange | OperationUpdate] = [
+        with_missing_tpm(arrived, guest),
+        *clean.end_doubts(operation.db, instance.uuid),
+    ]
     data_disks = disk_actions.data_disks_of(actions)
     if actions and data_disks != instance.data_disks:
         # The size is written again, because `SettleMove` takes any growth in the root disk's pool for its own.

@@ -6,7 +6,6 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-from fleet.names import qualified
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
@@ -33,6 +32,7 @@ from fleet.model.operation import (
 from fleet.model.operation_params import PowerParams
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
+from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.operations.acceptance import read_situation, require_accepted
@@ -81,7 +81,15 @@ def change_power(
 ) -> AcceptedRequest:
     """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
     accepted = queue_power_change(
-        ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, from_disc=from_disc, new_tpm=new_tpm, by=by
+        ctx,
+        uuid,
+        namespace,
+        kind,
+        force=force,
+        shutdown_seconds=shutdown_seconds,
+        from_disc=from_disc,
+        new_tpm=new_tpm,
+        by=by,
     )
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
@@ -144,7 +152,9 @@ def queue_power_change(
         timeout_seconds = shutdown_seconds or instance.shutdown_seconds
         if is_graceful and timeout_seconds != SHUTDOWN_SECONDS_DEFAULT:
             require_feature(ctx.database, instance.node, Feature.SHUTDOWN_TIMEOUT)
-        params = PowerParams(shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc, new_tpm=new_tpm)
+        params = PowerParams(
+            shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc, new_tpm=new_tpm
+        )
         operation = NewOperation(
             uuid=ctx.new_uuid(),
             kind=kind,

@@ -103,8 +103,8 @@ def restore_instance(
             restored_hardware.require_features(db, instance, restored)
         if choice.subset:
             require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
-        if reading.has_increment(snapshot, disks):
-            require_feature(db, instance.node, Feature.INCREMENTS)
+        for needed in reading.needed_features(db, snapshot.uuid, disks):
+            require_feature(db, instance.node, Feature(needed))
         warnings = (*choice.warnings(), *restored_hardware.warnings(instance, restored))
         for earlier in queue:
             is_same = (

@@ -28,7 +28,7 @@ from fleet.model.operation_params import RevivalParams
 from fleet.services.disk_snapshots import history
 from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.engine.definition import Definition, definition_from, definition_of
-from fleet.services.operations.engine.guest_facts import facts_of, facts_with_disk
+from fleet.services.operations.engine.guest_facts import facts_of, facts_with_disk, with_missing_tpm
 from fleet.services.operations.engine.held_operation import (
     BEING_DELETED,
     GONE,
@@ -114,6 +114,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         unconfirmed_disks=(),
         revises=True,
     )
+    back = with_missing_tpm(back, guest)
     snapshot = disk_snapshots.get(operation.db, params.snapshot) if params.snapshot else None
     event = operation.event("instance revived", "warning", snapshot=params.snapshot, name=snapshot and snapshot.name)
     return operation.settle(
