@@ -117,6 +117,7 @@ class Guest:
         self.finish(restore_instance(self.rig.context, self.uuid, None, snapshot.uuid).operation_id)
 
     def evacuate(self, **options):
+        self.driver.stop(self.uuid, force=True)  # its host has died
         self.rig.elect()
         assert self.rig.run(self.rig.evacuate(self.instance.node, **options)).state == "done"
 

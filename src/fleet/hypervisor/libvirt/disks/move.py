@@ -72,6 +72,7 @@ from fleet.model.progress import ProgressReport
 from fleet.model.units import GIB
 from fleet.storage import switch_signs
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import TPM_STATE
 from fleet.storage.listings import shared_listings
 from fleet.storage.stale_copy import StaleCopy
 from fleet.storage.volume import Volume
@@ -430,6 +431,8 @@ class DiskMoves:
             kept = stale.keep() or volumes.aside(suffix).location(name)
         if name == ROOT and Path(self.link.definition(guest).nvram).parent != volumes.folder:
             moved_variables.remove_from(volumes)
+        elif name == ROOT:  # QEMU still writes to the variables here, but nothing keeps this copy current
+            (volumes.folder / TPM_STATE).unlink(missing_ok=True)
         volumes.release()
         return kept
 

@@ -32,7 +32,7 @@ from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.creation import joining, wait_queue
 from fleet.services.operations.creation.new_instance import Created, place_new, prepare, replayed, with_image
 from fleet.services.operations.engine.definition import Definition, definition_from, definition_of
-from fleet.services.operations.engine.guest_facts import facts_of
+from fleet.services.operations.engine.guest_facts import facts_of, with_missing_tpm
 from fleet.services.operations.engine.held_operation import (
     BEING_DELETED,
     CANCELLED,
@@ -177,6 +177,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, after_error: bool
     instance = operation.instance()
     state = InstanceState.STOPPED if instance and instance.request.get("stopped") else InstanceState.RUNNING
     created = InstanceChange(uuid=uuid, states=before, to_state=state, guest=facts_of(guest))
+    created = with_missing_tpm(created, guest)
     event = operation.event("instance created", attempts=operation.leased.attempts)
     try:
         operation.settle(Plan(charge=SettleCharge(uuid), changes=(created,), events=(event,)))
