@@ -6,6 +6,7 @@ import subprocess
 import tempfile
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +35,8 @@ def convert(source: SourceDisk | NetworkDisk, target: Path, on_percent: Callable
         _require_space(target.parent)
         on_percent(percent)
 
+    if isinstance(source, SourceDisk):
+        _require_sound_parents(source)
     with _address_of(source) as address:
         _require_sound(source, address)
         try:
@@ -86,6 +89,15 @@ def _address_of(source: SourceDisk | NetworkDisk) -> Iterator[str]:
 def _require_sound(source: SourceDisk | NetworkDisk, address: str) -> None:
     """This finds damaged tables, the missing blocks of a VHDX, and the lock of a running QEMU."""
     _ask(source, ["check", "-q", "-f", source.format, address], _SOUND_STATUSES)
+
+
+def _require_sound_parents(source: SourceDisk) -> None:
+    """`qemu-img check` does not follow a chain of snapshots."""
+    for depth in {extent.depth for extent in source.extents} - {0}:
+        extents = tuple(extent for extent in source.extents if extent.depth == depth)
+        parent = replace(source, path=extents[0].path, extents=extents)
+        with _address_of(parent) as address:
+            _require_sound(parent, address)
 
 
 def _ask(source: SourceDisk | NetworkDisk, arguments: Sequence[str], good_statuses: Container[int] = (0,)) -> bytes:

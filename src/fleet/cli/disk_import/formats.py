@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 from uuid import UUID
 
-from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk
+from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk, vmdk_chain
 from fleet.cli.disk_import.window import Window
 from fleet.client.errors import reason
 from fleet.model.image import ImageFormat
@@ -147,6 +147,8 @@ def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
     if head.startswith(QCOW2_MAGIC):
         read_new_facts(file, str(path), size_bytes)
         return SourceDisk(path, "qcow2", is_unclean=bool(Qcow2Header.parse(head).features & DIRTY_FEATURE))
+    if head.startswith(sparse_vmdk.MAGIC) and vmdk.has_parent(path):
+        return _of_extents(path)
     if head.startswith(sparse_vmdk.MAGIC):
         header = sparse_vmdk.checked_header(path)
         vmdk.check_single_file(path, head)
@@ -161,8 +163,7 @@ def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
         if head.startswith(magic, offset):
             raise BadImage(f"{path} is {description}")
     if vmdk.is_descriptor(head, size_bytes):
-        extents = vmdk.read_extents(path)
-        return SourceDisk(path, "vmdk", extents, is_unclean=any(extent.is_unclean for extent in extents))
+        return _of_extents(path)
     _check_raw(file, path, size_bytes)
     require_size(str(path), size_bytes, raw_length.recorded_bytes(head))
     if descriptor := guest_folder.descriptor_of(path):
@@ -170,6 +171,11 @@ def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
     if is_root:
         _check_raw_root(file, path, head, size_bytes)
     return SourceDisk(path, "raw")
+
+
+def _of_extents(path: Path) -> SourceDisk:
+    extents = vmdk_chain.read_extents(path)
+    return SourceDisk(path, "vmdk", extents, is_unclean=any(extent.is_unclean for extent in extents))
 
 
 def _check_vhdx(file: BinaryIO, path: Path, size_bytes: int) -> None:

@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PureWindowsPath
 from typing import Final
 
-from fleet.cli.disk_import import sparse_vmdk
+from fleet.cli.disk_import import esxi_delta, sparse_vmdk
+from fleet.cli.disk_import.file_names import folded
 from fleet.model.units import MIB
 from fleet.storage.formats.boot_sector import SECTOR
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage
@@ -27,16 +28,19 @@ _UNSET_CONTENT_ID: Final = 0xFFFFFFFE  # of a new disk; the next value means tha
 _SPLIT_EXTENT: Final = re.compile(r'-[sf]\d{3,}\.vmdk"')
 _ENCODING: Final = re.compile(rb'encoding\s*=\s*"([\w-]+)"', re.IGNORECASE)
 _SETTING: Final = re.compile(r"[\w.]+\s*=.*")
-_EXTENT: Final = re.compile(r'(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE)\s+"([^"]+)"(?:\s+(\d{1,15}))?')
+_EXTENT: Final = re.compile(
+    r'(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE|SESPARSE)\s+"([^"]+)"(?:\s+(\d{1,15}))?'
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extent:
     path: Path
-    is_sparse: bool
+    kind: str  # FLAT or SPARSE, or VMFSSPARSE or SESPARSE for a snapshot of ESXi
     sectors: int
     first_sector: int  # in its file, unless that is sparse
     is_unclean: bool = False
+    depth: int = 0  # in a chain of snapshots: 1 for the parent, 2 for its parent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,10 +52,12 @@ class Lineage:
     parent_name: str | None
 
 
+def has_parent(path: Path) -> bool:
+    return _PARENT.search(_descriptor_in(path, DESCRIPTOR_BYTES_MAX)) is not None
+
+
 def read_lineage(path: Path) -> Lineage:
-    with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
-    text = _decoded(_text(head[SECTOR:] if head.startswith(sparse_vmdk.MAGIC) else head))
+    text = _decoded(_descriptor_in(path, HEAD_BYTES))
     ids = {key: int(value, 16) for key, value in _CONTENT_ID.findall(text) if int(value, 16) < _UNSET_CONTENT_ID}
     hint = _PARENT_NAME.search(text)
     parent_name = PureWindowsPath(hint[1]).name if hint else None
@@ -60,9 +66,15 @@ def read_lineage(path: Path) -> Lineage:
 
 def check_single_file(path: Path, head: bytes) -> None:
     """The name in its embedded descriptor does not matter: qemu-img ignores it, so that the file can be renamed."""
-    descriptor = _text(head[SECTOR:])
-    if _PARENT.search(descriptor):
+    if _PARENT.search(_text(head[SECTOR:])):
         raise BadImage(f"{path} is {DELTA}")
+    require_whole_layer(path, head)
+
+
+def require_whole_layer(path: Path, head: bytes) -> None:
+    """Raise BadImage unless the sparse file is a whole disk, or a whole snapshot of a disk."""
+    descriptor = _text(head[SECTOR:])
+    _require_unencrypted(path, descriptor)
     create_type = _CREATE_TYPE.search(descriptor)
     if create_type is None or create_type[1].lower() not in {b"monolithicsparse", b"streamoptimized"}:
         raise BadImage(f"{path} is {ONE_EXTENT}")
@@ -75,10 +87,7 @@ def is_descriptor(head: bytes, size_bytes: int) -> bool:
 def read_extents(descriptor: Path) -> tuple[Extent, ...]:
     """Raise BadImage unless each extent is a complete, regular file in the descriptor's folder."""
     content = _text(descriptor.read_bytes())
-    if _PARENT.search(content):
-        raise BadImage(f"{descriptor} is {DELTA}")
-    if b"encryption.keysafe" in content.lower():
-        raise BadImage(f"{descriptor} is encrypted; decrypt the guest first")
+    _require_unencrypted(descriptor, content)
     extents = []
     for number, line in enumerate(map(str.strip, _decoded(content).splitlines()), start=1):
         if not line or line.startswith("#") or _SETTING.fullmatch(line):
@@ -88,8 +97,12 @@ def read_extents(descriptor: Path) -> tuple[Extent, ...]:
             problem = f"line {number} of {descriptor} is not an extent of type FLAT, VMFS or SPARSE"
             raise BadImage(f"{problem}; clone the disk, or export the guest as OVF")
         sectors, kind, name, first_sector = match.groups(default="0")
-        path = _extent_path(descriptor, name)
-        extent = Extent(path=path, is_sparse=kind == "SPARSE", sectors=int(sectors), first_sector=int(first_sector))
+        if kind in esxi_delta.KINDS and not _PARENT.search(content):
+            raise BadImage(f"{descriptor} is {DELTA}")
+        path = neighbour(descriptor, name)
+        extent = Extent(
+            path=path, kind="FLAT" if kind == "VMFS" else kind, sectors=int(sectors), first_sector=int(first_sector)
+        )
         extents.append(_checked(extent))
     if not extents:
         raise BadImage(f"{descriptor} lists no extents; copy it again")
@@ -108,15 +121,30 @@ def listed_bytes(descriptor: Path, name: str) -> int:
 
 def write_descriptor(folder: Path, extents: Sequence[Extent]) -> Path:
     """Return a descriptor that names exactly these extents, through links whose names need no quoting."""
-    lines = ["version=1", "CID=fffffffe", "parentCID=ffffffff", 'createType="twoGbMaxExtentFlat"']
+    lines_by_depth: dict[int, list[str]] = {}
     for index, extent in enumerate(extents):
         link = folder / f"extent-{index}"
         link.symlink_to(extent.path)
-        location = f'SPARSE "{link.name}"' if extent.is_sparse else f'FLAT "{link.name}" {extent.first_sector}'
-        lines.append(f"RW {extent.sectors} {location}")
-    descriptor = folder / "disk.vmdk"
-    descriptor.write_text("\n".join(lines) + "\n", encoding="ascii")
-    return descriptor
+        offset = f" {extent.first_sector}" if extent.kind == "FLAT" else ""
+        lines_by_depth.setdefault(extent.depth, []).append(f'RW {extent.sectors} {extent.kind} "{link.name}"{offset}')
+    for depth, extent_lines in lines_by_depth.items():
+        parent = ["parentCID=ffffffff"]
+        if depth + 1 in lines_by_depth:
+            parent = ["parentCID=fffffffe", f'parentFileNameHint="disk-{depth + 1}.vmdk"']
+        lines = ["version=1", "CID=fffffffe", *parent, 'createType="twoGbMaxExtentFlat"', *extent_lines]
+        (folder / f"disk-{depth}.vmdk").write_text("\n".join(lines) + "\n", encoding="ascii")
+    return folder / f"disk-{min(lines_by_depth)}.vmdk"
+
+
+def _descriptor_in(path: Path, limit_bytes: int) -> bytes:
+    with path.open("rb") as file:
+        head = file.read(limit_bytes)
+    return _text(head[SECTOR:] if head.startswith(sparse_vmdk.MAGIC) else head)
+
+
+def _require_unencrypted(path: Path, descriptor: bytes) -> None:
+    if b"encryption.keysafe" in descriptor.lower():
+        raise BadImage(f"{path} is encrypted; decrypt the guest first")
 
 
 def _text(padded: bytes) -> bytes:
@@ -133,9 +161,13 @@ def _decoded(content: bytes) -> str:
     return os.fsdecode(content)
 
 
-def _extent_path(descriptor: Path, name: str) -> Path:
+def neighbour(descriptor: Path, name: str) -> Path:
+    """Return the regular file of that name in the descriptor's own folder."""
     folder = descriptor.resolve().parent
     path = folder / name
+    if path.parent == folder and not os.path.lexists(path):
+        spellings = [other for other in folder.iterdir() if folded(other.name) == folded(name)]
+        path = spellings[0] if len(spellings) == 1 else path
     if path.parent != folder or path.is_symlink():
         problem = f"{descriptor} refers to {name}, which is a link or in another folder"
         raise BadImage(f"{problem}; its extents must be files in its own folder")
@@ -146,10 +178,12 @@ def _extent_path(descriptor: Path, name: str) -> Path:
 
 def _checked(extent: Extent) -> Extent:
     """qemu-img would fill a short extent with zeros, or shift those that follow."""
-    if extent.is_sparse:
+    if extent.kind == "SPARSE":
         header = sparse_vmdk.checked_header(extent.path)
         is_whole = header.sectors == extent.sectors
         extent = replace(extent, is_unclean=header.is_unclean)
+    elif extent.kind in esxi_delta.KINDS:
+        is_whole = esxi_delta.is_whole(extent.path, extent.kind)
     else:
         is_whole = extent.path.stat().st_size >= (extent.first_sector + extent.sectors) * SECTOR
     if not is_whole:

@@ -6,9 +6,10 @@ from pathlib import PurePosixPath
 from typing import Final
 from urllib.parse import unquote
 
+from fleet.cli.disk_import.file_names import folded
 from fleet.cli.guest_import import description, packed
 from fleet.cli.guest_import.ova import MEMBERS_MAX, Archive
-from fleet.cli.guest_import.own_folder import Package, folded, quoted
+from fleet.cli.guest_import.own_folder import Package, quoted
 from fleet.cli.guest_import.source_guest import BadGuest, Digest, Span, Unavailable
 
 # SHA256(web.ovf)= 1f…, with the spaces of any tool; OpenSSL 3 writes SHA2-256.

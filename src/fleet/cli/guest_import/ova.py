@@ -6,7 +6,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from fleet.cli.guest_import.own_folder import folded, path_parts, quoted
+from fleet.cli.disk_import.file_names import folded
+from fleet.cli.guest_import.own_folder import path_parts, quoted
 from fleet.cli.guest_import.source_guest import BadGuest, Span, Unavailable
 
 MEMBERS_MAX: Final = 10_000

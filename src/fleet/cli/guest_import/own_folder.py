@@ -3,16 +3,17 @@
 import os
 import re
 import stat
-import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 from typing import Final, Protocol
 
+from fleet.cli.disk_import.file_names import folded
 from fleet.cli.guest_import.source_guest import DiskFile, Span, Unavailable
 from fleet.client.errors import reason
 
-_NAME_LENGTH_MAX: Final = 1024
+NAME_LENGTH_MAX: Final = 1024
+_SHOWN_MAX: Final = 200
 _URL_OR_DRIVE: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/|\[[^\]]*\] ")  # also a datastore: [store1] web/web.vmdk
 
 
@@ -25,23 +26,18 @@ class Package(Protocol):
         """Return the names of the files beside the description."""
 
 
-def folded(name: str) -> str:
-    """Windows and macOS ignore letter case, and macOS stores an accent apart from its letter."""
-    return unicodedata.normalize("NFC", name[:_NAME_LENGTH_MAX]).casefold()
-
-
 def path_parts(name: str) -> tuple[str, ...] | None:
     """Return None unless the name leads downwards from a folder."""
     slashed = name.replace("\\", "/")
     path = PurePosixPath(slashed)
-    if len(name) > _NAME_LENGTH_MAX or "\0" in name or _URL_OR_DRIVE.match(slashed):
+    if len(name) > NAME_LENGTH_MAX or "\0" in name or _URL_OR_DRIVE.match(slashed):
         return None
     return None if path.is_absolute() or ".." in path.parts else path.parts
 
 
 def quoted(name: str) -> str:
     """The end of a path tells most, so a message keeps that."""
-    return repr(name if len(name) <= 200 else f"…{name[-200:]}")
+    return repr(name if len(name) <= _SHOWN_MAX else f"…{name[-_SHOWN_MAX:]}")
 
 
 class OwnFolder:

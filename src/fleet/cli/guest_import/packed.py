@@ -9,7 +9,8 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from fleet.cli.guest_import.own_folder import Package, folded, quoted
+from fleet.cli.disk_import.file_names import folded
+from fleet.cli.guest_import.own_folder import Package, quoted
 from fleet.cli.guest_import.source_guest import BadGuest, PackedFile, Span, Unavailable
 from fleet.model.units import MIB
 

@@ -5,9 +5,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from fleet.cli.disk_import.file_names import folded
 from fleet.cli.guest_import import description
 from fleet.cli.guest_import.description import is_true, whole_number
-from fleet.cli.guest_import.own_folder import OwnFolder, folded, quoted
+from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, quoted
 from fleet.cli.guest_import.source_guest import (
     BadGuest,
     GuestCard,
@@ -242,7 +243,9 @@ def _signs_of_running(path: Path, settings: _Settings, folder: OwnFolder) -> Ite
         yield "it is suspended, so its disks lack what is in its memory"
     swap = settings.get("sched.swap.derivedname").rpartition("/")[2]
     disks = [name for key, name in settings.values.items() if _DRIVE.fullmatch(key.removesuffix(".filename"))]
-    own_files = {folded(name) for name in (f"{path.name}.lck", swap, *(f"{disk}.lck" for disk in disks))}
+    own_files = {
+        folded(name[:NAME_LENGTH_MAX]) for name in (f"{path.name}.lck", swap, *(f"{disk}.lck" for disk in disks))
+    }
     for name in folder.names():
         if folded(name) in own_files or name.startswith(".lck-"):  # ESXi's lock on NFS
             yield f"{quoted(name)} lies beside it"
