@@ -48,12 +48,15 @@ def read_disks(envelope: Envelope, package: Package) -> list[GuestDisk]:
     if any(disk.get("parentRef") for disk in listed.values()):
         raise BadGuest("a disk holds only the changes to another; merge the guest's snapshots, and export it again")
     files = {file.get("id", ""): file for file in envelope.root.iterfind("References/File")}
+    by_file = {disk.attrib["fileRef"]: disk for disk in listed.values() if disk.get("fileRef")}
     controllers = {item["instanceid"]: item for item in envelope.items}
     attached: dict[Element, Item] = {}
     for item in _in_boot_order(items, envelope, controllers):
         disk_id = _resource_id(item)
         if disk_id in listed:
             attached.setdefault(listed[disk_id], item)
+        elif disk_id in by_file:  # oVirt names the volume
+            attached.setdefault(by_file[disk_id], item)
         elif disk_id in files:
             attached[Element("Disk", fileRef=disk_id)] = item
         elif disk_id:

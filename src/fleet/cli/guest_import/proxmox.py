@@ -124,7 +124,7 @@ def read_conf(text: str, path: Path, disk_files: Mapping[str, Path], host: Proxm
         disks=tuple(disks),
         cards=tuple(_card(key, settings[key]) for key in cards),
         variables=variables,
-        dropped=tuple(_dropped(settings, drives)),
+        dropped=(*_dropped(settings, drives), *_dropped_sections(text)),
         signs_of_running=(*_locks(settings), *host.signs_of_running(path, volumes)),
     )
 
@@ -259,6 +259,13 @@ def _dropped(settings: Mapping[str, str], drives: Mapping[str, Mapping[str, str]
         yield "smbios1: the SMBIOS UUID"
     if smbios.keys() & {"manufacturer", "product", "version", "sku", "family"}:
         yield "smbios1: the names of the manufacturer and the product"
+
+
+def _dropped_sections(text: str) -> Iterator[str]:
+    if text.startswith("#"):
+        yield "description: the notes"
+    if any(line.upper() == "[PENDING]" for _, line in description.numbered_lines(text)):
+        yield "[PENDING]: the changes that wait for its next start"
 
 
 def _dropped_of_drive(key: str, drive: Mapping[str, str]) -> Iterator[str]:
