@@ -27,6 +27,7 @@ def read_digests(package: Package, description_name: str) -> list[Digest]:
     if isinstance(manifest, Unavailable):
         raise BadGuest(f"its manifest cannot be checked: {manifest.problem}")
     digests: dict[tuple[tuple[Span, ...], str], Digest] = {}
+    span_count = 0
     for number, line in description.numbered_lines(description.decode(description.read_bytes(manifest, quoted(name)))):
         match = _TAGGED.fullmatch(line) or _AS_SHA256SUM.fullmatch(line)
         if match is None or len(match["value"]) not in _ALGORITHM_BY_DIGITS:
@@ -38,6 +39,9 @@ def read_digests(package: Package, description_name: str) -> list[Digest]:
             spans = packed.find_spans(package, unquote(match["name"]))
         if isinstance(spans, Unavailable):
             continue
+        span_count += len(spans)
+        if span_count > 2 * MEMBERS_MAX:  # a chunk may be listed alone, and as a part of its file
+            raise BadGuest(f"{quoted(name)} lists the same files too often, so it is not a manifest")
         algorithm = _ALGORITHM_BY_DIGITS[len(match["value"])]
         digest = Digest(name=match["name"], algorithm=algorithm, value=match["value"].lower(), spans=spans)
         if digests.setdefault((spans, algorithm), digest).value != digest.value:

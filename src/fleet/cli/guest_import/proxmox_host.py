@@ -58,7 +58,7 @@ class ProxmoxHost:
 
     def signs_of_running(self, configuration: Path, volumes: Sequence[str]) -> Iterator[str]:
         """A copy of the configuration may have any name, but a volume's name has the number of its guest."""
-        vmids = {vmid for volume in volumes for vmid in _OWNER.findall(volume)}
+        vmids = {vmid for volume in filter(_VOLUME.fullmatch, volumes) for vmid in _OWNER.findall(volume)}
         if configuration.resolve().is_relative_to(self.cluster_folder.resolve()) and configuration.stem.isdecimal():
             vmids.add(configuration.stem)
         this_node = (self.cluster_folder / "local").resolve().name

@@ -79,6 +79,13 @@ def test_dropped_settings_show_no_secret(conf: Path) -> None:
     )
 
 
+def test_long_volume_name_costs_linear_time(conf: Path) -> None:
+    """A search for its owner would take hours."""
+    guest = read(conf, changed(PROXMOX, "local:100/vm-100-disk-0.qcow2", ":vm-1-" * 1_000_000 + "/"))
+
+    assert "is not a volume" in root_problem(guest)
+
+
 def test_lock_and_hibernation_are_signs(conf: Path) -> None:
     assert read(conf, PROXMOX + "lock: backup").signs_of_running == ("Proxmox has locked it for 'backup'",)
     assert "hibernates" in read(conf, PROXMOX + "lock: suspended\nvmstate: tank:state").signs_of_running[0]
