@@ -27,6 +27,7 @@ _ONLY_IF_SET: Final = {
     "disk_move",
     "rescue",
     "pending_hardware",
+    "tpm_missing",
     "disk_iops",
     "disk_rate_mb",
     "network_rate_mb",

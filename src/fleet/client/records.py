@@ -91,6 +91,7 @@ class Instance(Record):
     cdroms: list[str] = field(default_factory=list)  # by drive; "" is an empty drive
     virtual_hardware: dict[str, Any] = field(default_factory=dict)  # as in a create, with every field
     pending_hardware: dict[str, Any] = field(default_factory=dict)  # its values that await the next start
+    tpm_missing: bool = False
     snapshot: str | None
     snapshot_every_seconds: int
     snapshot_keep: int

@@ -4,9 +4,10 @@ import struct
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-# No file of variables begins like this: a firmware volume begins with 16 zeros.
+# A firmware volume begins with 16 zeros, unless its guest has overwritten them.
 _MAGIC: Final = b"fleet firmware 1"
 _HEADER: Final = struct.Struct(f">{len(_MAGIC)}sII")  # the magic, and the sizes of the TPM's state and the variables
+HEADER_BYTES: Final = _HEADER.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,24 +17,26 @@ class FirmwareState:
 
     def packed(self) -> bytes | None:
         """None: there is nothing to save. compat(0.4.0): variables without a TPM stay as they are."""
-        if self.tpm is None:
-            return self.variables
+        tpm = self.tpm or b""
         variables = self.variables or b""
-        return _HEADER.pack(_MAGIC, len(self.tpm), len(variables)) + self.tpm + variables
+        if not tpm and not has_header(variables):
+            return self.variables
+        return _HEADER.pack(_MAGIC, len(tpm), len(variables)) + tpm + variables
 
     @classmethod
     def unpack(cls, content: bytes | None) -> Self:
         """Raise ValueError for damaged content."""
-        if content is None or not content.startswith(_MAGIC):
+        if content is None or not has_header(content):
             return cls(variables=content)
-        if len(content) < _HEADER.size:
+        if len(content) < HEADER_BYTES:
             raise ValueError("its header is cut short")
         _, tpm_bytes, variables_bytes = _HEADER.unpack_from(content)
-        tpm_end = _HEADER.size + tpm_bytes
+        tpm_end = HEADER_BYTES + tpm_bytes
         if len(content) != tpm_end + variables_bytes:
             raise ValueError(f"it has {len(content)} bytes, not {tpm_end + variables_bytes}")
-        return cls(variables=content[tpm_end:] or None, tpm=content[_HEADER.size : tpm_end])
+        return cls(variables=content[tpm_end:] or None, tpm=content[HEADER_BYTES:tpm_end] or None)
 
 
-def holds_tpm(packed: bytes) -> bool:
+def has_header(packed: bytes) -> bool:
+    """False: it is a plain file of variables."""
     return packed.startswith(_MAGIC)

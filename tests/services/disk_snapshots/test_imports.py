@@ -19,6 +19,7 @@ from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.creation.new_instance import placement_request, with_image
 from fleet.services.tasks import evacuate
+from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.support.api.api_client import client_for
 from tests.support.ledger.fleet_setup import execute
@@ -124,6 +125,15 @@ def test_uefi_variables_become_part_of_the_snapshot(site: Outage, tenant: Tenant
 
     with store_of(site).open(catalogue.find(site.db, uuid, "ci"), "variables") as stored:
         assert stored.read() == content
+
+
+def test_state_of_a_tpm_cannot_be_imported(tenant: Tenant) -> None:
+    content = FirmwareState(variables=b"boot entries", tpm=b"seeds").packed()
+    variables = {"size_bytes": len(content), "sha256": hashlib.sha256(content).hexdigest()}
+    uuid = tenant.begin(firmware="uefi", variables=variables)["uuid"]
+    tenant.api.put(f"/snapshot-imports/{uuid}/variables", content=content)
+
+    assert "state of a TPM" in tenant.finish(uuid).text
 
 
 def test_other_tenants_and_read_only_keys_are_refused(tenant: Tenant) -> None:

@@ -22,5 +22,10 @@ def test_cut_state_is_refused(kept_bytes):
         FirmwareState.unpack(FirmwareState(variables=VARIABLES, tpm=b"seeds").packed()[:kept_bytes])
 
 
+def test_guest_cannot_pass_its_variables_off_as_a_tpm():
+    state = FirmwareState(variables=FirmwareState(variables=VARIABLES, tpm=b"forged").packed())
+    assert FirmwareState.unpack(state.packed()) == state
+
+
 def test_no_log_can_show_the_state():
     assert "seeds" not in repr(FirmwareState(tpm=b"seeds"))

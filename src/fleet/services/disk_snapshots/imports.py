@@ -29,6 +29,7 @@ from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, checks, limits
 from fleet.services.disk_snapshots.sharing import proven_store
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, Upload, store_errors
+from fleet.storage.firmware_state import HEADER_BYTES, has_header
 
 OPEN_MAX: Final = 4  # unfinished imports of one namespace
 RENEW_SECONDS: Final = 2.0
@@ -188,6 +189,15 @@ class ImportUpload(Upload):
             raise NotFound(_ENDED, missing="import")
 
 
+@store_errors()
+def _require_plain_variables(store: DiskSnapshotStore, snapshot: DiskSnapshot) -> None:
+    """The swtpm of all guests on a node run as one user, so they read only states that a swtpm has written."""
+    if VARIABLES in snapshot.contents:
+        with store.upload_path(snapshot.uuid, VARIABLES, snapshot.variables_sha256).open("rb") as file:
+            if has_header(file.read(HEADER_BYTES)):
+                raise Conflict("the variables include the state of a TPM, which cannot be imported", state="damaged")
+
+
 def complete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> DiskSnapshot:
     db = ctx.database
     if snapshot.state is DiskSnapshotState.READY:
@@ -195,6 +205,7 @@ def complete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> DiskSnapshot:
     store = proven_store(ctx)
     if not store.has(snapshot.uuid):
         checked = replace(checks.checked_uploads(store, snapshot), state=DiskSnapshotState.READY)
+        _require_plain_variables(store, checked)
         store.publish(Manifest.of(checked, catalogue.image_of(db, checked)))
     disk_snapshots.complete_import(db, store.manifest(snapshot.uuid).snapshot, by=by)
     return find(db, snapshot.uuid, None)

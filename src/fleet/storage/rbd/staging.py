@@ -22,7 +22,7 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.storage.files import is_present, make_folder, rename_durably
-from fleet.storage.firmware_state import holds_tpm
+from fleet.storage.firmware_state import has_header
 from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.pool import STAGING_PREFIX, Staging
 from fleet.storage.rbd import variables
@@ -74,7 +74,7 @@ class StagedImages(Staging):
             return
         content = Path(location).read_bytes()
         variables.write_packed(self.guest, self._staged(_DRAFT, part), content)
-        if not holds_tpm(content):  # else QEMU cannot use the file, and the node unpacks the pool's copy
+        if not has_header(content):  # else QEMU cannot use the file, and the node unpacks the pool's copy
             make_folder(self._local_folder)
             rename_durably(Path(location), self._local_folder / VARIABLES)
         self.guest.rename(self._staged(_DRAFT, part), self._staged(_NEW, part))

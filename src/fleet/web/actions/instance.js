@@ -14,9 +14,16 @@ import { previewPlacement, remedies } from "./placement.js";
 import { shutdownField } from "./shutdown.js";
 import { update } from "./update.js";
 
-const start = ({ node, state }) => ({
-  preview: () =>
+const TPM_MISSING =
+  "The state of its TPM is missing. Restore a snapshot that has it. " +
+  "A new TPM has none of its secrets, so an encrypted disk then needs its recovery key.";
+
+const start = ({ node, state, tpm_missing: tpmMissing }) => ({
+  fields: tpmMissing ? [{ name: "new_tpm", label: "Make a new TPM", type: FLAG }] : [],
+  preview: () => [
+    tpmMissing && notice("warn", TPM_MISSING),
     el("p", `The guest ${state === "sleeping" ? "wakes" : "boots"} on ${node}, where its capacity is reserved.`),
+  ],
 });
 
 const resume = ({ uuid, node }) => ({

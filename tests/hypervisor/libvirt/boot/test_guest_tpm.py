@@ -8,7 +8,7 @@ import pytest
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
-from fleet.ledger.checks import neglected
+from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import images
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
@@ -16,8 +16,9 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.pool_setting import RbdLocation
 from fleet.model.storage_pools import PoolSample
-from fleet.model.tpm import TpmTrouble
 from fleet.model.update import InstanceUpdate
+from fleet.services.conditions import of_guests
+from fleet.services.disk_snapshots import reading
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
@@ -32,6 +33,7 @@ from tests.servers import wait_until
 from tests.support.guests.tpm_secret import read_in_guest, secret_of, with_secret, write_in_guest
 from tests.support.rigs.disk_snapshots import store_of, taken
 from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
+from tests.support.services.probed import probed
 
 pytestmark = pytest.mark.system
 
@@ -120,6 +122,10 @@ class Guest:
         self.driver.stop(self.uuid, force=True)  # its host has died
         self.rig.elect()
         assert self.rig.run(self.rig.evacuate(self.instance.node, **options)).state == "done"
+
+
+def conditions(rig):
+    return set(probed(rig.db, of_guests.probe(rig.db)))
 
 
 def on_folders(rig, uris, host_packages, storage=None, **pools):
@@ -211,11 +217,11 @@ def test_guest_whose_state_went_with_its_node_starts_only_on_request(rig, uris, 
     assert rig.states("n2") == {"i": "shut_off"}
     assert "--new-tpm" in guest.refused_start()
     assert guest.working_state() is None
-    assert list(neglected.tpm_troubles(rig.db, TpmTrouble.MISSING)) == ["n2"]
+    assert conditions(rig) == {"tpm_missing:n2"}
 
     guest.start(new_tpm=True)
     assert guest.secret() is None
-    assert not neglected.tpm_troubles(rig.db, TpmTrouble.MISSING)
+    assert not conditions(rig)
 
 
 def test_move_of_a_stopped_guest_makes_no_tpm(rig, uris, host_packages):
@@ -278,11 +284,11 @@ def test_failing_copy_is_reported_until_it_works(rig, uris, host_packages, monke
         patch.setattr("fleet.hypervisor.libvirt.boot.guest_tpm.write_tpm_copy", fail)
         watch(rig, guest.uuid)
         watch(rig, guest.uuid)
-    assert list(neglected.tpm_troubles(rig.db, TpmTrouble.NOT_COPIED)) == ["n1"]
+    assert conditions(rig) == {"tpm_not_copied:n1"}
 
     watch(rig, guest.uuid)
     watch(rig, guest.uuid)
-    assert not neglected.tpm_troubles(rig.db, TpmTrouble.NOT_COPIED)
+    assert not conditions(rig)
 
 
 def write_mark(guest, mark):
@@ -297,6 +303,8 @@ def assert_copies_have_both_parts(rig, guest):
     write_mark(guest, b"first mark")
     snapshot = taken(rig, guest.uuid)
     assert store_of(rig).manifest(snapshot.uuid).format == 4
+    assert reading.needed_features(rig.db, snapshot.uuid) == ["tpm"]
+    assert sum("state of a TPM" in blocker.feature for blocker in blockers(rig.db, "r0028")) == 2
     guest.plant(LATER)
     write_mark(guest, b"later mark")
 

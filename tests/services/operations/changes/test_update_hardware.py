@@ -150,3 +150,12 @@ def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):
 
     assert site.instance(uuid).pending_hardware == {"disk_bus": "virtio", "nic_model": "vmxnet3"}
     assert Feature.SATA in site.instance(uuid).guest["features"]
+
+
+def test_only_an_instance_with_a_tpm_can_get_a_new_one(site):
+    uuid = site.create().uuid
+    site.work()
+    power(site, uuid, "stop")
+
+    with pytest.raises(Conflict, match=r"has no TPM; .* --tpm"):
+        change_power(site.context, uuid, None, OperationKind.START, new_tpm=True)

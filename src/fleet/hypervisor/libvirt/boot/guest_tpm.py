@@ -20,8 +20,8 @@ libvirt silently makes a TPM for a domain without a working state. So no process
 import struct
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -43,10 +43,13 @@ from fleet.model.driver_errors import HypervisorError, refused, unfit_request
 from fleet.model.tpm import MISSING_TPM, TpmTrouble
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes
+from fleet.telemetry import get_logger, logged_errors
 
 SWTPM_END_SECONDS: Final = 5.0  # it outlives its QEMU for a moment
 POLL_SECONDS: Final = 0.05
 _BLOB_HEADER: Final = struct.Struct(">6xI")  # `blobheader` in swtpm's swtpm_nvstore.c ends with the size of the file
+
+_log = get_logger(__name__)
 
 
 class GuestTpm:
@@ -92,8 +95,8 @@ class GuestTpm:
     def require_for_start(self, domain: Any) -> None:
         definition = self._link.definition(domain)
         guest = definition.domain
-        # Saved memory can have a device that the stored definition has lost since.
-        may_have_device = definition.has_tpm or (guest.had_tpm and domain.hasManagedSaveImage())
+        # Saved memory has the devices of its own time, whatever the stored definition says now.
+        may_have_device = guest.had_tpm if domain.hasManagedSaveImage() else definition.has_tpm
         if guest.adopted or not may_have_device:
             return
         is_installed = self.install(guest.uuid, self._storage.volumes(guest.uuid, guest.pool))
@@ -191,8 +194,8 @@ class GuestTpm:
 
     def remove_rest(self, uuid: str) -> None:
         """For a guest without a domain, which may never have had a TPM. Its next arrival here tries again."""
-        with suppress(HypervisorError):
-            if self.files.is_usable():
+        with logged_errors(_log, "guest.tpm_left", instance_id=uuid):
+            if self._link.call(self._link.host, START_SECONDS).has_swtpm and self.files.is_usable():
                 self.remove(uuid)
         self._locks.pop(uuid, None)
 
@@ -228,7 +231,7 @@ class GuestTpm:
         (size_bytes,) = _BLOB_HEADER.unpack_from(state)
         return state if size_bytes == len(state) else None
 
-    def _await_swtpm(self, change: partial[None]) -> None:
+    def _await_swtpm(self, change: Callable[[], None]) -> None:
         deadline = time.monotonic() + SWTPM_END_SECONDS
         while True:
             try:

@@ -224,9 +224,7 @@ class DiskInstall:
 
     @property
     def _involves_tpm(self) -> bool:
-        if ROOT not in self.source.disks:
-            return False
-        return self.spec.had_tpm or read_tpm_copy(self._transit.folder(self._root_volumes.pool)) is not None
+        return self.spec.had_tpm and ROOT in self.source.disks
 
     def _require_unlocked(self) -> None:
         for disk in self._disks:
