@@ -10,6 +10,7 @@ class Feature(StrEnum):
 
     UEFI = "uefi"  # boots guests with UEFI, and takes their variables along
     ADDRESSES = "addresses"  # gives a guest the MAC and IP addresses that the API names
+    USER_MAC = "user_mac"  # gives a guest a named MAC address on a `user` network too
     GATEWAY_ROUTES = "gateway_routes"  # gives a guest host routes to a gateway outside its subnets
     DNS_SEARCH = "dns_search"  # gives a guest the search domains of its request
     INTERFACES = "interfaces"  # gives a guest automatic addresses, and changes the networks of a stopped one

@@ -12,7 +12,7 @@ from ipaddress import (
     ip_address,
     ip_interface,
 )
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import pydantic
 from pydantic import AfterValidator, Field, ValidationInfo
@@ -168,6 +168,11 @@ def require_hosts(by_network: Mapping[str, FixedAddresses]) -> None:
                     problem = "is the guest's own address"
                 if problem:
                     raise ValueError(f"the {role} {address} of {shown(network)} {problem}")
+
+
+def names_only_mac(fixed: Mapping[str, Any]) -> bool:
+    """Whether a `user` network, on which QEMU chooses the IP addresses, can give an interface what is named for it."""
+    return {field for field, value in fixed.items() if value} == {"mac"}
 
 
 def without_prefix(address: str) -> str:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from fleet.model import custom_resources, storage_pools
 from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.labels import selector_text
 from fleet.model.network_access import may_join
 from fleet.model.rate_limits import unlimitable, user_network_problem
@@ -51,7 +52,9 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
             choices = ", ".join(_joinable(query, frame, known)) or "none"
             problem = f"no node has a network called {abbreviate(unknown)}; there is: {choices}"
             return Cause("invalid_request", "networks", sentence=f"networks: {problem}")
-        for name in query.request.fixed_addresses:
+        for name, fixed in query.request.fixed_addresses.items():
+            if names_only_mac(vars(fixed)):
+                continue
             if all(name in offer.user_networks for offer in frame.nodes.offers if name in offer.networks):
                 problem = (
                     f"{name} is a `user` network, where QEMU chooses the address; use a bridge or a libvirt network"

@@ -95,7 +95,7 @@ class SliceAnswer(UnitAnswer):
 class WorkerAnswer(ResponseModel, extra="allow"):
     version: str = ""
     networks: list[str] = Field([], description="the first is the default for guests")
-    user_networks: list[str] = Field([], description="those of its networks that allow no fixed addresses")
+    user_networks: list[str] = Field([], description="those of its networks that allow no fixed IP addresses")
     closed_networks: list[str] = Field([], description="those that tenants can join only through a cluster network")
     machines: list[str] = Field([])
     cpu_models: list[str] = Field([])

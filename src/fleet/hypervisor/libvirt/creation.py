@@ -29,6 +29,7 @@ from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
 from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
+from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
 from fleet.model.secure_boot import UNCHECKED_KERNEL
@@ -60,7 +61,7 @@ class GuestCreation:
         networks = {network.name: network for network in self.networks}
         names = spec.networks or list(networks)[:1]
         addressed = {
-            *spec.request.get("fixed_addresses", ()),
+            *(name for name, fixed in spec.request.get("fixed_addresses", {}).items() if not names_only_mac(fixed)),
             *(one.network for one in spec.interfaces if one.addresses),
         }
 

@@ -224,7 +224,7 @@ class LibvirtHypervisor(Hypervisor):
             features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
-            features += [Feature.REVIVE, Feature.DRIVES, Feature.SCREEN]
+            features += [Feature.REVIVE, Feature.DRIVES, Feature.SCREEN, Feature.USER_MAC]
             features += device_features(host)
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)

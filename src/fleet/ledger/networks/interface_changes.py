@@ -27,6 +27,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.cluster_network import Networks
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
+from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.inheritance import with_named
 from fleet.model.input_errors import invalid
 from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, named_anew, with_filters, with_networks
@@ -159,7 +160,9 @@ def _require_able(
         name = interface.network
         if name in joined and name not in offer.networks:
             raise Conflict(f"the instance's node has no network {name}; check the name, or migrate the instance first")
-        if name in offer.user_networks and (interface.addresses or name in after.get("fixed_addresses", ())):
+        named = after.get("fixed_addresses", {}).get(name)
+        is_possible = not named or (names_only_mac(named) and Feature.USER_MAC in offer.features)
+        if name in offer.user_networks and (interface.addresses or not is_possible):
             raise Conflict(f"{name} is a `user` network on the instance's node, which chooses the addresses itself")
         if interface.filtered and Feature.FILTER not in offer.features:
             raise Conflict(f"the instance's node cannot filter on {name}; migrate the instance first", feature="filter")

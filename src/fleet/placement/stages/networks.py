@@ -1,5 +1,8 @@
 """networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
+from fleet.model.features import Feature
+from fleet.model.fixed_addresses import names_only_mac
+from fleet.model.node import Offer
 from fleet.model.rate_limits import unlimitable
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -18,8 +21,14 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     dropped = [(MISSING, offers.where(lambda offer: not wanted.issubset(offer.networks)))]
     automatic = {name for name, settings in query.request.interfaces.items() if settings.automatic.addresses}
     fixed = query.request.fixed_addresses.keys() | automatic
+    only_mac = {name for name, named in query.request.fixed_addresses.items() if names_only_mac(vars(named))}
+
+    def lacks_addresses(offer: Offer) -> bool:
+        possible = only_mac - automatic if Feature.USER_MAC in offer.features else set()
+        return not (fixed - possible).isdisjoint(offer.user_networks)
+
     if fixed:
-        dropped.append((NO_FIXED, offers.where(lambda offer: not fixed.isdisjoint(offer.user_networks))))
+        dropped.append((NO_FIXED, offers.where(lacks_addresses)))
     if query.request.network_rate_mb:
         names = query.request.networks
         dropped.append(
@@ -36,6 +45,7 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
 
 _NODE = {"worker": True, "networks": ["lan", "nat"], "user_networks": ["nat"]}
 _FIXED = {"addresses": ["192.0.2.50/24"]}
+_ONLY_MAC = {"networks": ["nat"], "fixed_addresses": {"nat": {"mac": "02:00:00:12:34:56"}}}
 
 STAGE = Filter(
     order=10,
@@ -64,5 +74,7 @@ STAGE = Filter(
             request={"networks": ["nat"], "fixed_addresses": {"nat": _FIXED}},
             node=_NODE,
         ),
+        Example("only a MAC address on a `user` network", request=_ONLY_MAC, node={**_NODE, "features": ["user_mac"]}),
+        Example("the same, on a node with an earlier release", NO_FIXED, request=_ONLY_MAC, node=_NODE),
     ),
 )
