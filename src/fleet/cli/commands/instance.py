@@ -11,6 +11,7 @@ from fleet.cli import completion, node_scope
 from fleet.cli.commands.cdrom import BootDevice
 from fleet.cli.commands.cdrom import app as cdrom_commands
 from fleet.cli.commands.disk import app as disk_commands
+from fleet.cli.commands.instance_import import IMPORT_EXAMPLES, import_instance
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
 from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
@@ -403,6 +404,7 @@ def restore(
 
 
 app.command()(recreate)
+app.command("import", epilog=IMPORT_EXAMPLES)(import_instance)
 
 
 def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:

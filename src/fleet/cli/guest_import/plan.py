@@ -1,5 +1,6 @@
 """The instance that a guest becomes. Nothing here reads a file or asks the API."""
 
+import itertools
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -138,12 +139,14 @@ def _named_disks(disks: Sequence[GuestDisk], choices: Choices) -> dict[str, Gues
         raise Misused("--skip-disk leaves no disk to import")
     root = next(disk for disk in kept if choices.root_disk in {None, disk.key})
     named = {ROOT: root}
-    for position, disk in enumerate(kept):
+    numbered = (f"data-{number}" for number in itertools.count(1))
+    for disk in kept:
         if disk is root:
             continue
         name = re.sub("[^a-z0-9]+", "-", disk.key.lower()).strip("-")
-        is_usable = 0 < len(name) <= DISK_NAME_LENGTH_MAX and name not in named
-        named[name if is_usable else f"imported-{position}"] = disk
+        while not 0 < len(name) <= DISK_NAME_LENGTH_MAX or name in named:
+            name = next(numbered)
+        named[name] = disk
     return named
 
 
@@ -160,9 +163,7 @@ def _data_disks(disks: Mapping[str, GuestDisk], choices: Choices) -> list[dict[s
 
 
 def _disk_problems(disks: Mapping[str, GuestDisk]) -> list[str]:
-    problems = [
-        f"disk {disk.key}: {disk.data.problem}" for disk in disks.values() if isinstance(disk.data, Unavailable)
-    ]
+    problems = [disk.data.problem for disk in disks.values() if isinstance(disk.data, Unavailable)]
     if isinstance(disks[ROOT].data, BlankDisk):
         problems.append(f"its first disk, {disks[ROOT].key}, is empty; name the disk that boots with --root-disk")
     if len(disks) > DATA_DISKS_MAX + 1:
