@@ -3,8 +3,8 @@
 import base64
 import contextlib
 import io
-import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from PIL import Image
@@ -14,14 +14,14 @@ from fleet.client import Client
 from tests.deploy.site import inside
 from tests.lab.guests import Guest, created, deleted_afterwards
 from tests.lab.lab import Lab, wait_for
-from tests.provision import GRUB_DISC, MEMTEST_DISC, required
+from tests.provision import GRUB_DISC, required
 from tests.support.guests.screen_text import screen_text, vga_font
 from tests.support.guests.text_console import TextConsole
 from tests.support.guests.vnc_viewer import viewing
 
 STAGE = "nfs"
-DISCS = {"grub": GRUB_DISC, "memtest": MEMTEST_DISC}
-LABELS = {"grub": "ISOIMAGE", "memtest": "MT86PLUS"}
+LABELS = {"first": "FIRST_CD", "second": "OTHER_CD"}  # each as long as GRUB's own
+GRUB_LABEL = b"ISOIMAGE"
 
 
 @pytest.fixture(scope="module")
@@ -31,9 +31,11 @@ def font(host_packages):
 
 @pytest.fixture(scope="module")
 def discs(lab):
+    """Two copies of GRUB's disc, with different labels."""
+    original = Path(required(GRUB_DISC).path).read_bytes()
     with contextlib.ExitStack() as undo:
-        for name, need in DISCS.items():
-            shutil.copy(required(need).path, lab.control.path(f"/root/{name}.iso"))
+        for name, label in LABELS.items():
+            lab.control.path(f"/root/{name}.iso").write_bytes(original.replace(GRUB_LABEL, label.encode(), 1))
             lab.fleet(f"image add {name} /root/{name}.iso")
             undo.callback(lab.fleet, f"image remove {name}")
         yield
@@ -94,7 +96,7 @@ def test_keys_screenshot_and_screen_reach_a_confined_guest(lab, font):
 @pytest.mark.parametrize("pool", ["default", "bulk"], ids=["nfs", "local"])
 def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(lab, font, pool):
     with deleted_afterwards(lab, "box"):
-        lab.complete(f"instance create box --cdrom grub --memory 128M --disk 1G --pool {pool} --node h2")
+        lab.complete(f"instance create box --cdrom first --memory 128M --disk 1G --pool {pool} --node h2")
         box = Guest(lab, "box")
         box.assert_confined_kvm(lab.h2)
         with screen_of(box, font) as screen:
@@ -111,24 +113,27 @@ def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(la
 
         with screen_of(box, font) as screen:
             screen.shows("\nbefore\n")
-            grub_reads(screen, "grub")
+            grub_reads(screen, "first")
 
             lab.complete("instance cdrom eject box")
             assert open_discs(box, lab.h1) == []
 
-            lab.complete("instance cdrom insert box memtest")
+            lab.complete("instance cdrom insert box second")
             assert len(open_discs(box, lab.h1)) == 1
-            grub_reads(screen, "memtest")
+            lab.fleet("instance keys box ctrl-alt-del")  # SeaBIOS cannot read a drive whose disc has changed since its start
+            screen.shows("GNU GRUB")
+            screen.viewer.type("c")
+            grub_reads(screen, "second")
             screen.save_picture(f"lab-changed-disc-{pool}")
 
             lab.complete("snapshot create box --name with-disc")  # libvirt writes the guest's profile anew
             [snapshot] = lab.json("snapshot list --instance box")["items"]
             lab.fleet(f"snapshot delete {snapshot['uuid']}")
-            grub_reads(screen, "memtest")
+            grub_reads(screen, "second")
 
         lab.complete("instance cdrom eject box")
         lab.complete("instance migrate box --to h2")
 
         box.assert_confined_kvm(lab.h2)
         assert open_discs(box, lab.h2) == []
-        assert LABELS["memtest"] in screen_text(screenshot(lab, "box"), font)
+        assert LABELS["second"] in screen_text(screenshot(lab, "box"), font)
