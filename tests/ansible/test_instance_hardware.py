@@ -14,6 +14,7 @@ pytestmark = pytest.mark.system
 NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
 BOX = {"name": "box", "cpus": 1, "memory_mb": 64, "disk_gb": 2, "cdroms": ["installer"], "firmware": "uefi"}
 SWAPPED = {"name": "box", "cdroms": ["", "installer"], "tablet": False, "nic_model": "e1000e", "clock": "UTC"}
+SECURE = {"name": "box", "firmware": "secure"}
 
 
 def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url):
@@ -36,6 +37,9 @@ def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url
         "unchanged": ("ok", task("instance", tablet=True, **BOX)),
         "swap": ("changed", task("instance", **SWAPPED)),
         "swap again": ("ok", task("instance", **SWAPPED)),
+        "secure, unasked": ("failed", task("instance", check=True, **SECURE)),
+        "secure": ("changed", task("instance", reset_variables=True, **SECURE)),
+        "secure again": ("ok", task("instance", reset_variables=True, **SECURE)),
     }
     with preset_plane(tmp_path / "var", NO_CACHE, simulated=[NODE], redis_url=redis_url) as plane:
         access = {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
@@ -52,5 +56,6 @@ def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url
         with Client.from_env(environ=access) as client:
             box = client.instances.get("box")
             assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
-            assert box.pending_hardware == {"nic_model": "e1000e", "tablet": False}
+            pending_reset = {"firmware": "secure", "reset_variables": True}
+            assert box.pending_hardware == {"nic_model": "e1000e", "tablet": False} | pending_reset
             assert [listed.name for listed in client.images.list()] == ["installer"]

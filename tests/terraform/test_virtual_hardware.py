@@ -63,6 +63,17 @@ def test_other_seed_is_an_error_and_no_replacement():
         INSTANCE.plan_update(stored() | PLAIN, config(seed=False))
 
 
+def test_variables_are_reset_only_with_consent_and_only_for_the_change_to_secure():
+    prior = stored() | PLAIN
+    with pytest.raises(InvalidRequest, match="reset_variables: must be true"):
+        INSTANCE.plan_update(prior | {"reset_variables": True}, config(firmware="secure"))
+    assert INSTANCE.plan_update(prior, config(reset_variables=True)).state == prior
+
+    plan = INSTANCE.plan_update(prior, config(firmware="secure", reset_variables=True))
+
+    assert "gets new UEFI variables" in next(iter(plan.warnings))
+
+
 def test_other_devices_are_an_update_of_only_those():
     prior = stored() | PLAIN
     change = {"firmware": "uefi", "tpm": True, "disk_bus": "sata", "serial": "0042"}
@@ -138,6 +149,11 @@ def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
             box = client.instances.get(box)
             assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
             assert box.pending_hardware == {"disk_bus": "sata", "tablet": False}
+            tofu.assert_no_change()
+
+            tofu.edit('"uefi"', '"secure"\n  reset_variables = true')
+            assert tofu.apply() == updated
+            assert client.instances.get(box).pending_hardware["reset_variables"]
             tofu.assert_no_change()
 
             tofu.write(BOX.replace(DISCS, "[]"))

@@ -124,7 +124,7 @@ class InstanceAnswer(ResponseModel):
     cdroms: list[str] = source("request.cdroms", [], 'Its discs by drive, up to the last one; "" is an empty drive')
     virtual_hardware: VirtualHardwareAnswer = Field(description="A change reaches the guest at its next start")
     pending_hardware: dict[str, str | bool] = Field(
-        description="The values of `virtual_hardware` that await that start"
+        description="The values of `virtual_hardware` that await that start, and `reset_variables`"
     )
     tpm_missing: bool = Field(description="The state of its TPM is missing, so only a start with `new_tpm` works")
     snapshot: str | None = source("request.snapshot", None, "The uuid of the snapshot that it was created from")

@@ -23,6 +23,7 @@ from tf.utils import Diagnostics
 from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTaken, NotFound, WaitFailed, waiting
 from fleet.model.custom_resources import without_zeros
 from fleet.model.disks import ROOT
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
@@ -113,6 +114,7 @@ class InstanceResource(FleetResource):
         self._plan_networks(prior, plan)
         _plan_addresses(prior, plan)
         virtual_hardware.plan_drives(prior, config, plan.state)
+        virtual_hardware.plan_reset(prior, config, plan)
         if lost := data_disks.describe(data_disks.removed(prior, plan.state)):
             summary = f"instance {prior['name']} loses all data on {lost}"
             plan.warnings[summary] = "The apply deletes each disk that data_disks does not name. That cannot be undone."
@@ -337,7 +339,10 @@ class InstanceResource(FleetResource):
                 warn(diagnostics, accepted.warnings)
                 instance = self._wait_and_warn(diagnostics, accepted)
         changes = virtual_hardware.changes(virtual_hardware.actual(instance.raw), current, planned)
-        return self._change(diagnostics, instance, {"virtual_hardware": changes} if changes else {})
+        body: dict[str, Any] = {"virtual_hardware": changes} if changes else {}
+        if changes.get("firmware") == GuestFirmware.SECURE:
+            body["reset_variables"] = planned["reset_variables"]
+        return self._change(diagnostics, instance, body)
 
     def _move_to_pin(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
         """A named destination overrides all rules. A break is only a warning: its neighbours may be about to move."""

@@ -49,7 +49,7 @@ MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets 
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
 REQUESTED: Final = {*InstanceRequest.model_fields, *PLACEMENT_FIELDS}
 UPDATED: Final = {*InstanceUpdate.model_fields, *PLACEMENT_FIELDS}  # any other change in place is an operation
-NOT_OFFERED: Final = ("external", "make_room", "unique_name")
+NOT_OFFERED: Final = ("external", "make_room", "unique_name", "variables_reset")
 CHECKED_AGAINST_OTHERS: Final = (
     "cdroms",
     "fixed_addresses",

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from tf.types import Unknown
 
-from fleet.model.guest_devices import GuestOs
+from fleet.model.guest_devices import GuestFirmware, GuestOs
 from fleet.model.input_errors import invalid
 from fleet.model.virtual_hardware import VirtualHardware, checked_clock, without_empty_end
 from fleet.terraform.attributes import BOOLEAN, TEXT, TEXTS, Argument, Change, State, is_known
@@ -37,7 +37,10 @@ FIELDS: Final = (
     Argument("tablet", BOOLEAN, Change.IN_PLACE, "An exact pointer; a change applies at the next start", Unknown),
     Argument("drives", BOOLEAN, Change.IN_PLACE, "Two CD-ROM drives; a disc implies them", Unknown),
 )
-ARGUMENTS: Final = (CDROMS, *FIELDS)
+RESET_VARIABLES: Final = Argument(
+    "reset_variables", BOOLEAN, Change.IGNORED, "Lets a change of firmware to secure replace its UEFI variables", False
+)
+ARGUMENTS: Final = (RESET_VARIABLES, CDROMS, *FIELDS)
 _ROOT_SOURCES: Final = ("image", "snapshot")
 
 
@@ -95,6 +98,20 @@ def plan_drives(prior: State, config: State, planned: State) -> None:
         planned["drives"] = Unknown
     elif _has_disc(planned["cdroms"]):
         planned["drives"] = True
+
+
+def plan_reset(prior: State, config: State, plan: Plan) -> None:
+    """The argument stays in a configuration, so it counts only in the apply that turns Secure Boot on."""
+    firmware = plan.state["firmware"]
+    if firmware == prior["firmware"] or (is_known(firmware) and firmware != GuestFirmware.SECURE):
+        return
+    plan.state["reset_variables"] = RESET_VARIABLES.wanted(config)
+    if not is_known(firmware):
+        return
+    if not config["reset_variables"]:
+        raise invalid("reset_variables", "must be true for a change to Secure Boot, which needs new UEFI variables")
+    summary = f"instance {prior['name']} gets new UEFI variables at its next start"
+    plan.warnings[summary] = "Its boot entries stay. A disk that its TPM unlocks may need its recovery key."
 
 
 def changes(actual: State, prior: State, planned: State) -> dict[str, Any]:

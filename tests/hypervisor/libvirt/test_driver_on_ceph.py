@@ -10,6 +10,7 @@ from queue import Queue
 import pytest
 
 from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, DomainSpec, MigrationSpec
+from fleet.hypervisor.libvirt.boot import saved_variables
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import arrival
@@ -25,11 +26,12 @@ from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.formats.uefi.variable_store import has_keys
 from fleet.storage.home import VARIABLES
 from fleet.storage.markers import Markers
 from fleet.storage.rbd.forks import RbdClone
 from tests.hypervisor import libvirt_rig
-from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware, watching_variables
+from tests.hypervisor.libvirt_driver import move_root, open_driver, put_both_firmwares, put_firmware, watching_variables
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, stored, take_snapshot, write_as_guest
 from tests.servers import wait_until
 from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
@@ -409,6 +411,25 @@ def test_uefi_variables_of_a_running_guest_reach_the_pool_without_a_control_plan
     assert b"before the outage" in read_variables(volumes_of(there).folder)
     there.delete(UUID, pools=spec.pools)
     assert names_in(ceph, access) == []
+
+
+def test_reset_for_secure_boot_is_in_the_pool_before_the_boot_and_happens_once(drivers, ceph):
+    here, there = drivers
+    for driver in drivers:
+        put_both_firmwares(ceph.packages, driver.folder.parent)
+    plain = replace(GUEST, memory_mb=128, boot=replace(put_disk_image(here), firmware=Firmware.UEFI))
+    secure = replace(plain, request={"virtual_hardware": {"firmware": "secure"}, "variables_reset": "first"})
+    here.create(replace(plain, starts=False))
+
+    assert here.put_virtual_hardware(secure)
+    assert has_keys(volumes_of(there).saved_variables())
+
+    mark_variables(volumes_of(here).folder, b"after the reset")
+    saved_variables.save(volumes_of(here))
+    there.receive(secure, shared_pools=SHARED)
+    there.create(replace(secure, reuses_disk=True))
+    assert b"after the reset" in read_variables(volumes_of(there).folder)
+    assert "secure='yes'" in domain_of(there).XMLDesc(0)
 
 
 def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ceph_uris, access):

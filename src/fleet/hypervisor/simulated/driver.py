@@ -93,6 +93,7 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("create") as state:
             if spec.uuid not in state.domains:
                 state.put_discs(spec)
+                state.reset_variables(spec)
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
             state.write_files(spec.uuid, spec.disks)
             if spec.own_disk:
@@ -237,13 +238,18 @@ class SimulatedHypervisor(Hypervisor):
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
         wanted = spec.virtual_hardware.stored()
         seen = read_state(self.path).domains.get(spec.uuid)
-        if not wanted and (seen is None or not seen.present_hardware):
+        if not wanted and not spec.variables_reset and (seen is None or not seen.present_hardware):
             return True
         with self._locked() as state:
             domain = state.get(spec.uuid)
             if not domain.state.holds_capacity and domain.stopped_by != StopCause.SAVED:
                 state.put_hardware(spec)
-            return as_fact(state.get(spec.uuid).present_hardware) == wanted
+                state.reset_variables(spec)
+            is_reset = spec.variables_reset in {"", state.resets.get(spec.uuid)}
+            return is_reset and as_fact(state.get(spec.uuid).present_hardware) == wanted
+
+    def has_reset_variables(self, uuid: str, reset_id: str) -> bool:
+        return read_state(self.path).resets.get(uuid) == reset_id
 
     def change_disc(self, spec: DomainSpec, drive: int) -> bool:
         with self._call("change_disc") as state:

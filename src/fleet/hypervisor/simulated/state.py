@@ -42,6 +42,7 @@ class SimulatedState:
     data_files: dict[str, dict[str, Disk]] = field(default_factory=dict)  # by uuid and name; they can outlast a domain
     rescues: set[str] = field(default_factory=set)  # the domains that run a rescue system
     discs: dict[str, list[str]] = field(default_factory=dict)  # their names by drive, for each domain that has drives
+    resets: dict[str, str] = field(default_factory=dict)  # the id of the last reset of each domain's UEFI variables
 
     def get(self, uuid: str) -> Domain:
         if uuid not in self.domains:
@@ -91,6 +92,10 @@ class SimulatedState:
         self.domains[spec.uuid] = replace(self.get(spec.uuid), present_hardware=hardware)
         self.put_discs(spec)
 
+    def reset_variables(self, spec: DomainSpec) -> None:
+        if spec.variables_reset and spec.starts:
+            self.resets[spec.uuid] = spec.variables_reset
+
     def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:
         self.data_files.setdefault(uuid, {}).update({disk.name: disk for disk in disks if disk.name != ROOT})
 
@@ -138,6 +143,7 @@ def write_state(path: Path, state: SimulatedState) -> None:
         if domain.present_hardware
     }
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
+    content["resets"] = {uuid: reset_id for uuid, reset_id in state.resets.items() if uuid in state.domains}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
     content["rescues"] = sorted(state.rescues & with_process)
@@ -160,6 +166,7 @@ def read_state(path: Path) -> SimulatedState:
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
                 state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
                 state.rescues.update(content.get("rescues", ()))
+                state.resets.update(content.get("resets", {}))
                 state.discs.update(content.get("discs", {}))
                 for uuid, files in dict(content.get("data_files", {})).items():
                     state.write_files(uuid, disks_from_json(files))

@@ -89,6 +89,7 @@ FEATURES: Final = (
         users=Sql("""
             SELECT namespace, name, uuid FROM instances
             WHERE state <> 'deleted' AND (JSON_EXTRACT(request, '$.virtual_hardware') IS NOT NULL
+                OR JSON_EXTRACT(request, '$.variables_reset') IS NOT NULL
                 OR JSON_EXTRACT(guest, '$.virtual_hardware') IS NOT NULL)
             ORDER BY namespace, name LIMIT :limit
         """),

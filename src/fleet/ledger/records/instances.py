@@ -254,10 +254,11 @@ class InstanceView:
 
     @property
     def pending_hardware(self) -> Mapping[str, Any]:
-        """The values of its virtual hardware that its domain gets at its next boot."""
+        """The values of its virtual hardware that its domain gets at its next boot, and `reset_variables`."""
+        reset = {"reset_variables": True} if "variables_reset" in self.request else {}
         if "virtual_hardware" not in self.request and present_hardware.FACT not in self.guest:
-            return {}
-        return present_hardware.pending_changes(self.guest, self.virtual_hardware)
+            return reset
+        return present_hardware.pending_changes(self.guest, self.virtual_hardware) | reset
 
     @property
     def is_off(self) -> bool:

@@ -10,7 +10,7 @@ import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
 import { scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
-import { HARDWARE_NOUNS, changeableHardwareFields, changedHardware } from "./virtual-hardware.js";
+import { HARDWARE_NOUNS, changeableHardwareFields, changedHardware, changedReset } from "./virtual-hardware.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -25,6 +25,7 @@ const LABELS = {
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
   snapshot_policy: "use of the snapshot policy",
+  variables_reset: "UEFI variables",
   ...HARDWARE_NOUNS,
 };
 
@@ -80,6 +81,7 @@ export function update(instance) {
       ...changes(before, body),
       ...(setsRates && changedRates(instance, body)),
       virtual_hardware: changedHardware(instance, body),
+      reset_variables: changedReset(instance, body),
       ...more,
     });
   return {

@@ -26,7 +26,17 @@ const HARDWARE = {
 };
 
 const YES_NO_OR_AUTOMATIC = { type: YES_OR_NO, placeholder: "automatic", suggest: ["yes", "no"] };
-const nounOf = (name) => HARDWARE[name]?.label.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase()) ?? name;
+const RESET = {
+  name: "reset_variables",
+  label: "New UEFI variables",
+  type: FLAG,
+  hint: "A change to secure needs them. They replace its own at its next start.",
+};
+
+function nounOf(name) {
+  const label = name === RESET.name ? RESET.label : HARDWARE[name]?.label;
+  return label?.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase()) ?? name;
+}
 
 /** By the names in an update's `changed`. */
 export const HARDWARE_NOUNS = Object.fromEntries(
@@ -68,12 +78,20 @@ const isChangeable = ({ virtual_hardware: hardware, external, origin }) =>
 
 export function changeableHardwareFields(instance) {
   if (!isChangeable(instance)) return [];
-  return Object.entries(HARDWARE).map(([name, { label, suggest, isFlag, hint }]) => {
+  const fields = Object.entries(HARDWARE).map(([name, { label, suggest, isFlag, hint }]) => {
     const value = instance.virtual_hardware[name] ?? undefined;
     const field = { name: `virtual_hardware.${name}`, label, hint, value };
     if (isFlag) return { ...field, type: FLAG };
     return suggest ? { ...field, type: CHOICE, placeholder: "unchanged", suggest } : field;
   });
+  return [...fields, { ...RESET, value: instance.pending_hardware?.reset_variables }];
+}
+
+/** A change of the firmware withdraws a pending reset, unless the update asks for it again. */
+export function changedReset(instance, body) {
+  const wanted = Boolean(body.reset_variables);
+  const isPending = Boolean(instance.pending_hardware?.reset_variables);
+  return wanted !== isPending || (wanted && changedHardware(instance, body)?.firmware) ? wanted : undefined;
 }
 
 /** A form leaves out a flag that is off and a text that is empty, but the API keeps what is not named. */

@@ -15,14 +15,16 @@ from fleet.hypervisor.libvirt.boot import travelling_variables
 from fleet.hypervisor.libvirt.boot.firmware import (
     VARIABLES,
     find_firmware,
+    prepare_boot,
     prepare_uefi,
     read_variables,
     write_variables,
 )
 from fleet.hypervisor.libvirt.host import Host
 from fleet.model.driver_errors import HypervisorError
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
-from fleet.storage.formats.uefi.variable_store import bare_store
+from fleet.storage.formats.uefi.variable_store import bare_store, has_keys, platform_key
 from tests.support.storage.efi_disks import flash, variable
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="pc-q35-7.2", max_vcpus=8)
@@ -77,6 +79,22 @@ def test_secure_firmware_needs_smm_and_a_template_with_keys(tmp_path):
     enrolled.with_suffix(".vars").write_bytes(flash(variable("PK")))
 
     assert find_firmware(HOST, [tmp_path], secure=True).code == enrolled
+
+
+@pytest.mark.parametrize(
+    ("key", "present", "stays_on"),
+    [(b"node", None, False), (b"own", GuestFirmware.SECURE, False), (b"own", None, True)],
+)
+def test_plain_uefi_ends_only_the_secure_boot_that_fleet_gave(tmp_path, key, present, stays_on):
+    describe(tmp_path, "plain").with_suffix(".vars").write_bytes(flash())
+    secure = describe(tmp_path, "secure", "secure-boot", "enrolled-keys", "requires-smm")
+    secure.with_suffix(".vars").write_bytes(flash(variable("PK", b"node")))
+    write_variables(tmp_path, flash(variable("PK", key)))
+    spec = replace(UEFI_GUEST, request={"virtual_hardware": {"firmware": "uefi"}})
+
+    prepare_boot(tmp_path, spec, HOST, [tmp_path], present)
+
+    assert (has_keys(read_variables(tmp_path)), platform_key(read_variables(tmp_path))) == (stays_on, key)
 
 
 def test_imported_variables_that_do_not_fit_are_refused(tmp_path):

@@ -107,6 +107,7 @@ def test_secure_boot_begins_at_the_next_start_and_lasts_through_moves(rig, uris,
     assert len(history(rig.db, uuid, updates.VARIABLES_RESET)) == 1
 
 
+@pytest.mark.soak
 def test_fork_and_evacuation_carry_out_a_pending_reset(rig, uris, host_packages):
     uuid = installed_guest(rig, uris, host_packages, storage="nfs")
     finish(rig, power(rig, uuid, "start"))
@@ -154,6 +155,7 @@ def test_reset_is_not_repeated_if_the_ledger_never_hears_of_it(rig, uris, host_p
     assert MARK not in variables_of(rig, uuid)
 
 
+@pytest.mark.soak
 def test_variables_outlast_a_time_with_bios_and_the_end_of_secure_boot(rig, uris, host_packages):
     uuid = installed_guest(rig, uris, host_packages)
     update(rig.context, uuid, virtual_hardware={"firmware": "bios"})
@@ -174,7 +176,7 @@ def test_variables_outlast_a_time_with_bios_and_the_end_of_secure_boot(rig, uris
     assert MARK in variables_of(rig, uuid)
 
 
-@pytest.mark.parametrize("firmware", ["bios", "secure"])
+@pytest.mark.parametrize("firmware", ["bios", pytest.param("secure", marks=pytest.mark.soak)])
 def test_variables_follow_the_root_disk_to_another_pool(rig, uris, host_packages, firmware):
     uuid = installed_guest(rig, uris, host_packages, fast=marked_pool(rig.folder / "fast"))
     update(rig.context, uuid, virtual_hardware={"firmware": firmware}, reset_variables=firmware == "secure")

@@ -35,7 +35,7 @@ from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.storage.files import is_present, make_folder, sync_folder
 from fleet.storage.formats.uefi import first_variables
-from fleet.storage.formats.uefi.variable_store import BadStore, has_keys, is_bare
+from fleet.storage.formats.uefi.variable_store import BadStore, has_keys, is_bare, platform_key, with_checks_off
 from fleet.storage.home import VARIABLES
 
 # libvirt changes a file's owner, but not its mode. Only the worker and QEMU can pass through INSTANCES_PATH.
@@ -100,10 +100,13 @@ def prepare_uefi(folder: Path, spec: DomainSpec, host: Host, descriptors: Sequen
 
 
 def prepare_boot(
-    folder: Path, spec: DomainSpec, host: Host, descriptors: Sequence[Path], wanted: GuestFirmware | None = None
+    folder: Path, spec: DomainSpec, host: Host, descriptors: Sequence[Path], present: GuestFirmware | None = None
 ) -> UefiFiles | None:
-    """For a guest without memory: the changes that its owner has asked for take effect. None: it boots with BIOS."""
-    wanted = wanted or spec.virtual_hardware.firmware
+    """For a guest without memory: the changes that its owner has asked for take effect. None: it boots with BIOS.
+
+    `present` is the firmware of its domain, if it has one.
+    """
+    wanted = spec.virtual_hardware.firmware if present is None else next_firmware(spec, present)
     if wanted is GuestFirmware.BIOS or (wanted is None and not _has_uefi_disk(folder, spec, host)):
         return None
     secure = wanted is GuestFirmware.SECURE
@@ -113,7 +116,26 @@ def prepare_boot(
             template = require_firmware(host, descriptors, secure=secure).template
             with _store_errors():
                 _replace(folder, first_variables.after_reset(former, template.read_bytes(), spec.variables_reset))
+    if wanted is GuestFirmware.UEFI:
+        _end_secure_boot(folder, host, descriptors, was_secure=present is GuestFirmware.SECURE)
     return _prepare(folder, host, descriptors, secure=secure)
+
+
+def next_firmware(spec: DomainSpec, present: GuestFirmware) -> GuestFirmware:
+    """A record that names no firmware leaves the choice between BIOS and UEFI to the disk."""
+    return spec.virtual_hardware.firmware or GuestFirmware(present.of_disk)
+
+
+def _end_secure_boot(folder: Path, host: Host, descriptors: Sequence[Path], *, was_secure: bool) -> None:
+    """Debian 12's plain firmware obeys keys too. Keys that a plain guest has enrolled by itself stay in force."""
+    content = read_variables(folder) or b""
+    key = platform_key(content)
+    if key is None or not has_keys(content):
+        return
+    secure = find_firmware(host, descriptors, secure=True)
+    with _store_errors():
+        if was_secure or (secure is not None and key == platform_key(secure.template.read_bytes())):
+            _replace(folder, with_checks_off(content))
 
 
 def require_keys(folder: Path, uuid: str) -> None:

@@ -7,7 +7,7 @@
 | define the domain with its new firmware       | likewise                                        |
 | boot, and end the request in the ledger       | finds that id too, and only ends the request    |
 
-A guest that changes to BIOS keeps its variables, for a change back.
+A guest that changes to BIOS or to plain UEFI keeps its variables.
 """
 
 from collections.abc import Sequence
@@ -46,7 +46,7 @@ class FirmwareChange:
             if self.link.definition(domain).domain.adopted:
                 return True
             present = firmware_in(ET.fromstring(domain.XMLDesc(0)))  # noqa: S314 - libvirt wrote it
-            return present is _wanted(spec, present) and not spec.variables_reset
+            return present is firmware.next_firmware(spec, present) and not spec.variables_reset
 
         if self.link.on_domain(spec.uuid, has_it) is not False:  # most starts end here
             return True
@@ -79,7 +79,7 @@ class FirmwareChange:
         xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_SECURE)
         stored = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
         present = firmware_in(stored)
-        wanted = _wanted(spec, present)
+        wanted = firmware.next_firmware(spec, present)
         if wanted is GuestFirmware.SECURE and stored.find("os/kernel") is not None:
             raise refused(UNCHECKED_KERNEL)
         pool = read_definition(xml).domain.pool
@@ -87,18 +87,13 @@ class FirmwareChange:
         self.storage.require_unlocked(spec.uuid, [pool], ROOT)  # a guest that runs elsewhere may use the same file
         if firmware.read_variables(root.folder) is None:
             saved_variables.load(root)
-        uefi = firmware.prepare_boot(root.folder, spec, self.link.host(domain.connect()), self.descriptors, wanted)
+        uefi = firmware.prepare_boot(root.folder, spec, self.link.host(domain.connect()), self.descriptors, present)
         saved_variables.save(root)
         if wanted is not present:
             put_firmware(stored, uefi)
             domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
             self.link.changed(spec.uuid)
         return True
-
-
-def _wanted(spec: DomainSpec, present: GuestFirmware) -> GuestFirmware:
-    """A record that names no firmware leaves the choice between BIOS and UEFI to the disk."""
-    return spec.virtual_hardware.firmware or GuestFirmware(present.of_disk)
 
 
 def _has_memory(domain: Any) -> bool:

@@ -9,6 +9,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import saved_guests
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.present_hardware import as_restored
+from fleet.model.stored_request import without_fields
 from fleet.services.base.features import require_feature
 from fleet.services.operations.engine.guest_facts import firmware_of
 
@@ -21,7 +22,7 @@ def after_restore(db: Database, instance: InstanceView, snapshot: DiskSnapshot) 
         firmware=snapshot.firmware,
         present_firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
     )
-    return replace(instance, request=request)
+    return replace(instance, request=without_fields(request, {"variables_reset"}))  # the variables come back too
 
 
 def changes(before: InstanceView, after: InstanceView) -> dict[str, Any]:
@@ -46,7 +47,10 @@ def warnings(before: InstanceView, after: InstanceView) -> tuple[str, ...]:
 def request_patch(before: InstanceView, after: InstanceView) -> dict[str, Any] | None:
     """It names only what changes, so that an update of another value stays."""
     changed = changes(before, after)
-    if not changed:
-        return None
-    stored = after.virtual_hardware.stored()
-    return {"virtual_hardware": {name: stored.get(name) for name in changed} if stored else None}
+    patch: dict[str, Any] = {}
+    if changed:
+        stored = after.virtual_hardware.stored()
+        patch["virtual_hardware"] = {name: stored.get(name) for name in changed} if stored else None
+    if before.request.get("variables_reset") != after.request.get("variables_reset"):
+        patch["variables_reset"] = None
+    return patch or None

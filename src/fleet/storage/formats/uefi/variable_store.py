@@ -22,6 +22,7 @@ FOR_ALL: Final = 0x7
 
 _AUTHENTICATED_STORE: Final = UUID("aaf32c78-947b-439a-a180-2e144ec37792").bytes_le
 _SECURE_BOOT_SWITCH: Final = UUID("f0a30bc7-af08-4556-99c4-001009c93a44")
+_SWITCH_NAME: Final = "SecureBootEnable"
 _VOLUME_HEADER: Final = struct.Struct("<40x4s4xH")
 _STORE_HEADER: Final = struct.Struct("<16sIBB6x")
 _VARIABLE_HEADER: Final = struct.Struct("<HBxI28sII16s")
@@ -113,8 +114,22 @@ def has_keys(content: bytes) -> bool:
         except BadStore:
             continue
         if data_of(variables, GLOBAL, "PK"):
-            return data_of(variables, _SECURE_BOOT_SWITCH, "SecureBootEnable") != b"\0"
+            return data_of(variables, _SECURE_BOOT_SWITCH, _SWITCH_NAME) != b"\0"
     return False
+
+
+def platform_key(content: bytes) -> bytes | None:
+    try:
+        return data_of(variables_in(content), GLOBAL, "PK")
+    except BadStore:
+        return None
+
+
+def with_checks_off(content: bytes) -> bytes:
+    """Turn Secure Boot off, as the firmware's setup does. The keys stay. Raises BadStore."""
+    off = Variable(vendor=_SECURE_BOOT_SWITCH, name=_SWITCH_NAME, attributes=FOR_FIRMWARE, data=b"\0")
+    others = [found for found in variables_in(content) if (found.vendor, found.name) != (off.vendor, off.name)]
+    return with_variables(content, [*others, off])
 
 
 def _extent(content: bytes) -> tuple[int, int]:

@@ -370,9 +370,10 @@ class _Steps:
         changes = instance_hardware.changes(self._run, self._instance)
         if not changes:
             return
+        reset = instance_hardware.needed_reset(self._run, self._instance, changes)
         if not self._run.is_check:
             self._await_operation()
-            self._run.warn(*self._instances.update(self._instance, virtual_hardware=changes).warnings)
+            self._run.warn(*self._instances.update(self._instance, virtual_hardware=changes, **reset).warnings)
         self._run.record(current, current | changes)
 
     def _protect(self) -> None:

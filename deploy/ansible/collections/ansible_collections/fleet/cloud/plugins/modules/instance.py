@@ -163,6 +163,9 @@ options:
       - A change applies at the next start.
     type: str
     choices: [bios, uefi, secure]
+  reset_variables:
+    description: Lets a change of O(firmware) to V(secure) replace its UEFI variables, as it must. It does nothing else.
+    type: bool
   tpm:
     description: Whether it has a TPM 2.0, which needs UEFI. A change applies at the next start.
     type: bool

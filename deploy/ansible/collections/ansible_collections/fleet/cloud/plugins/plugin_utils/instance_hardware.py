@@ -1,12 +1,12 @@
 """The options of `fleet.cloud.instance` for discs, and for the fields of a request's `virtual_hardware`."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import Instance, NotFound
-from fleet.model.guest_devices import GuestOs
+from fleet.model.guest_devices import GuestFirmware, GuestOs
 from fleet.model.image import ImageFormat
 from fleet.model.virtual_hardware import DRIVE_COUNT, UTC_CLOCK, VirtualHardware, without_empty_end
 
@@ -85,3 +85,14 @@ def changes(run: ModuleRun, instance: Instance) -> dict[str, Any]:
     if wanted.get("clock", "").lower() == UTC_CLOCK:
         wanted["clock"] = UTC_CLOCK
     return {name: value for name, value in wanted.items() if value != current[name]}
+
+
+def needed_reset(run: ModuleRun, instance: Instance, changed: Mapping[str, Any]) -> dict[str, Any]:
+    """The option stays in a play, so it counts only in the run that turns Secure Boot on."""
+    if changed.get("firmware") != GuestFirmware.SECURE:
+        return {}
+    if run.options["reset_variables"]:
+        return {"reset_variables": True}
+    if "firmware" in instance.pending_hardware:  # this may only take back a change, which the API knows
+        return {}
+    raise CannotApply(f"Secure Boot needs new UEFI variables for {instance.name}", "add `reset_variables: true`")
