@@ -48,6 +48,9 @@ class TpmFolder:
         try:
             with self._opened(uuid) as folder, _plain_file(folder, _STATE, "rb") as file:
                 content = file.read(STATE_BYTES_MAX + 1)
+                # Otherwise a power cut could leave a state that is older than the worker's copy, and outranks it.
+                os.fsync(file)
+                os.fsync(folder)
         except FileNotFoundError:
             return None
         require_size(len(content))
