@@ -17,6 +17,7 @@ _WITH_SESSIONS = 0x8002
 _OWNER = struct.pack(">I", 0x40000001)
 _INDEX = struct.pack(">I", 0x01500000)
 _EMPTY_PASSWORD = struct.pack(">IIHBH", 9, 0x40000009, 0, 0, 0)
+_ANSWER = re.compile(rb"answer=([0-9a-f]*)\.")
 _SHA256 = 0x000B
 _OWNER_READS_AND_WRITES = 0x00020002
 
@@ -86,14 +87,14 @@ def _in_guest(driver: Hypervisor, uuid: str, request: bytes) -> bytes:
     receive = """echo "answer=$(dd bs=4096 count=1 <&3 2>/dev/null | od -An -v -tx1 | tr -d ' \\n')."; exec 3>&-"""
     output = bytearray()
 
-    def answer() -> re.Match[bytearray] | None:
+    def has_answered() -> bool:
         output.extend(port.read() or b"")
-        return re.search(rb"answer=([0-9a-f]*)\.", output)
+        return _ANSWER.search(output) is not None
 
     port = driver.open_serial_port(uuid)
     try:
         port.write(f"{send}; {receive}\n".encode())
-        wait_until(answer, seconds=120, what="the answer of the guest's TPM")
+        wait_until(has_answered, seconds=120, what="the answer of the guest's TPM")
     finally:
         port.close()
-    return bytes.fromhex(answer()[1].decode())
+    return bytes.fromhex(_ANSWER.findall(output)[0].decode())
