@@ -342,5 +342,8 @@ def test_iso_from_a_file_or_a_url_makes_a_guest_with_a_blank_disk(
     assert (shown["image"], shown["cdroms"]) == ("", [installer, tools])
     assert shown["virtual_hardware"].items() >= {"firmware": "uefi", "seed": False, "tablet": False}.items()
     assert fleet("--json", "instance", "update", box, "--tablet").json["changed"] == ["virtual_hardware.tablet"]
+    assert fleet("instance", "update", box, "--nic-model", "E1000E", "--clock", "Asia/Tokyo", "--tpm").code == 0
+    assert "nic model e1000e, firmware uefi, tpm, clock Asia/Tokyo" in fleet("instance", "show", box).out
+    assert "--clock Europe/Berlin" in fleet("explain", "--cdrom", installer, "--disk", "2G", "--os", "windows").err
     assert "is in a drive of" in fleet("image", "remove", tools).err
     assert fleet("node", "cordon", host).code == 0

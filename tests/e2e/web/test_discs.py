@@ -77,14 +77,10 @@ def test_installation_from_an_iso(page, client, tmp_path):
     assert client.instances.get(box).cdroms == ["", "installer"]
 
     page.activate("Update")
+    page.choose("Disk bus", "sata")
     page.toggle("Tablet")
-    page.sees("This changes its tablet.")
+    page.sees("This changes its disk bus")
     page.activate("Update")
     page.wait_for("!$('main').textContent.includes('a tablet')")
     assert client.instances.get(box).virtual_hardware["tablet"] is False
-
-    page.activate("Update")
-    page.choose("Disk bus", "sata")
-    page.sees("This changes its disk bus.")
-    page.activate("Update")
     page.sees("disk bus sata, no tablet")

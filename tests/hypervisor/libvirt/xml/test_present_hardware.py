@@ -26,6 +26,7 @@ def xml_of(hardware, host=HOST):
     [
         {},
         {"drives": True, "tablet": True},
+        {"os": "windows", "disk_bus": "sata", "nic_model": "vmxnet3", "clock": "Asia/Tokyo", "serial": "<A & B>"},
     ],
 )
 def test_definition_has_the_hardware_of_its_record(hardware, domain_type):
