@@ -24,6 +24,7 @@ BASE = "dbus,iproute2,openssh-server,procps,python3,sudo,systemd,systemd-sysv"
 PACKAGES = (
     "acl ca-certificates libvirt-clients libvirt-daemon-system mariadb-server openssl polkitd python3-apt"
     " python3-libvirt python3-venv qemu-system-x86 qemu-utils redis-server systemd-container logrotate ovmf"
+    " swtpm swtpm-tools"
 )
 # In the repository, but never preinstalled.
 OPTIONAL = (

@@ -15,7 +15,7 @@ from tests.deploy.wire import CAPTURE, CAPTURING
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3000)]
 
 CONTROL, NODE = ("sf-api", "sf-reconciler"), ("sf-resources", "sf-worker")
-WATCHERS = ("sf-firewall", "sf-uplinks")
+WATCHERS = ("sf-firewall", "sf-tpm", "sf-uplinks")
 DAEMONS = {"c1": CONTROL, "h1": NODE, "h2": NODE}
 UNITS = [(host, unit) for host in ("c1", "h1") for unit in DAEMONS[host]]
 INSTANCES = "/srv/my 9%n"  # systemd expands %n and splits at spaces

@@ -30,7 +30,8 @@ class Host:
         (self.folder / "virsh").write_text(f"#!/bin/sh\n{virsh}\n")
         (self.folder / "virsh").chmod(0o755)
         environment = {"PATH": f"{self.folder}:{os.defpath}"}
-        return subprocess.run([SCRIPT, "logs", "profiles"], cwd=self.folder, env=environment, check=False).returncode
+        command = [SCRIPT, "logs", "profiles", "tpm-logs"]
+        return subprocess.run(command, cwd=self.folder, env=environment, check=False).returncode
 
     def files(self) -> set[str]:
         return {path.name for path in self.folder.glob("*/*")}
@@ -40,6 +41,7 @@ class Host:
 def host(tmp_path: Path) -> Host:
     (tmp_path / "logs").mkdir()
     (tmp_path / "profiles").mkdir()
+    (tmp_path / "tpm-logs").mkdir()
     return Host(tmp_path)
 
 
@@ -48,7 +50,9 @@ def test_only_the_files_of_fleets_former_domains_go(host: Host) -> None:
     host.started(stopped, stopped, days_ago=100)
     host.started(just_deleted, just_deleted, days_ago=6)
     host.started("mail", foreign, days_ago=100)
+    (host.folder / "tpm-logs" / f"{stopped}-swtpm.log").touch()
     kept = host.files()
+    (host.folder / "tpm-logs" / f"{deleted}-swtpm.log").touch()
     host.started(deleted, deleted, days_ago=8)
     host.started(f"fleet-fork-{deleted}", reader, days_ago=8)
     host.started(f"fleet-probe-{probe}", probe, days_ago=8)

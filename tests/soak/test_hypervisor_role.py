@@ -28,6 +28,7 @@ ROLE = """
 """
 # Prints U on the serial port and halts.
 BOOT_SECTOR = bytes.fromhex("baf803b055eef4ebfd").ljust(510, b"\0") + b"\x55\xaa"
+CAP_DAC_OVERRIDE = 1 << 1
 BOOT_ORDER = "BootOrder".encode("utf-16-le")  # the name of a UEFI variable
 
 
@@ -174,7 +175,8 @@ def test_node_check_finds_only_the_missing_kvm(site, name):
     assert verdicts.pop("kvm") in {"ok", "failed"}
     assert verdicts.pop("ksm") in {"ok", "warning"}  # the kernel is that of the machine that runs the tests
     assert verdicts.pop("offer", "ok") == "ok"  # only if that machine has cores or memory to spare
-    assert verdicts == {"libvirt": "ok", "firmware": "ok", "iommu": "skipped", "ownership": "ok", "locking": "skipped"}
+    passed = dict.fromkeys(("libvirt", "firmware", "secure boot", "tpm", "ownership"), "ok")
+    assert verdicts == passed | {"iommu": "skipped", "locking": "skipped"}
 
 
 def variables_of(uuid):
@@ -225,6 +227,44 @@ def test_fork_and_restore_keep_uefi_variables(site, name):
     fleet(site, f"instance start {guest} --wait")
     delete(site, guest)
     fleet(site, f"snapshot delete {guest}")
+
+
+@pytest.mark.parametrize(("name", "other"), [("h1", "h2"), ("h2", "h1")])
+def test_worker_copies_a_tpm_that_it_cannot_read(site, name, other):
+    def maker_on(node, uuid):
+        """The certificates in a TPM's state name the domain for which it was made."""
+        return site.hosts[node].run(
+            f"grep -aoE 'fleet-probe-[0-9a-f-]{{36}}' /var/lib/libvirt/swtpm/{uuid}/tpm2/*permall"
+        )
+
+    guest = f"tpm-{name}"
+    host = site.hosts[name]
+    uuid = create(site, guest, name, "--image efi --tpm")
+    made = maker_on(name, uuid)
+    assert host.run(f"ps -o user= $(pgrep -f '^[^ ]*swtpm socket .*{uuid}')") == "tss"
+    host.run(f"runuser -u sf -- test ! -r /var/lib/libvirt/swtpm/{uuid}/tpm2")
+
+    fleet(site, f"snapshot create {guest} --name {guest} --wait")
+    copy = create(site, f"{guest}-2", other, f"--snapshot {guest}")
+
+    assert maker_on(other, copy) == made
+    delete(site, guest, f"{guest}-2")
+    fleet(site, f"snapshot delete {guest}")
+    assert [site.hosts[node].run("ls /var/lib/libvirt/swtpm") for node in (name, other)] == ["", ""]
+
+
+@on_both_releases
+def test_tpm_helper_is_confined_and_follows_the_worker(site, name):
+    host = site.hosts[name]
+    host.run("systemd-analyze verify sf-tpm.socket sf-tpm.service; systemd-analyze security --threshold=25 sf-tpm")
+    assert host.run("stat -c '%U %G %a' /run/sf-tpm.sock") == "root sf 660"
+    pid = host.unit("sf-tpm", "MainPID")
+    assert host.run(f"grep ^CapEff /proc/{pid}/status").split()[1] == f"{CAP_DAC_OVERRIDE:016x}"
+    assert host.run(f"findmnt --task {pid} --noheadings --output OPTIONS /").startswith("ro,")
+
+    host.run("systemctl restart sf-worker")
+
+    assert host.unit("sf-tpm", "MainPID") not in {pid, "0"}
 
 
 def test_nodes_get_an_image_whose_url_is_gone(site):

@@ -28,6 +28,7 @@ RULE = """# BEGIN fleet
 "/var/lib/sf/blobs/snapshot-sockets/@{profile_name}" rw,
 /sys/devices/system/node/node[0-9]*/cpumap r,
 owner /dev/hugepages{2M,1G}/libvirt/qemu/** rw,
+#include <abstractions/openssl>
 # END fleet
 """
 OPERATORS_RULE = "/srv/own r,\n"

@@ -12,6 +12,8 @@ from fleet.agent.drivers import LIBVIRT, drivers_of
 from fleet.agent.hardware_check import check_hardware
 from fleet.config import ConfigError, Settings
 from fleet.hypervisor.libvirt.boot import firmware
+from fleet.hypervisor.libvirt.boot.tpm_check import check_tpm
+from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.open_check import failure_to_open
 from fleet.hypervisor.libvirt.hardware import passthrough
@@ -41,7 +43,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     except HypervisorError as error:
         remedy = "install libvirt and QEMU, start libvirtd, and run this as root"
         yield Finding("libvirt", Verdict.FAILED, error.detail, remedy)
-        for name in ("kvm", "firmware", "secure boot"):
+        for name in ("kvm", "firmware", "secure boot", "tpm"):
             yield Finding(name, Verdict.SKIPPED, "it needs libvirt")
     else:
         open_in_qemu = partial(failure_to_open, link)
@@ -50,6 +52,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
         yield check_firmware(host)
         if host.arch != AARCH64:
             yield check_secure_boot(host)
+        yield check_tpm(link, host, TpmFiles.of(settings.libvirt_uri))
         for group in groups:
             yield check_second_name(group.split(","), settings.node_closed_networks)
     yield check_ksm(is_unit_active)

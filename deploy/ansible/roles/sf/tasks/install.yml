@@ -152,6 +152,10 @@
   ansible.builtin.import_tasks: tidy_libvirt.yml
   when: sf_has_libvirt
 
+- name: Let the worker reach the states of TPMs
+  ansible.builtin.import_tasks: tpm_helper.yml
+  when: sf_has_libvirt
+
 - name: Copy the wheel and its installer
   ansible.builtin.copy:
     src: "{{ item.src }}"

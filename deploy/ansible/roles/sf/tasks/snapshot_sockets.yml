@@ -26,7 +26,7 @@
 
 # libvirt adds no rule for this socket. It reloads a guest's profile, and with it this file, when a snapshot begins.
 # Its profile also lacks the CPUs of a cell, which QEMU reads to fill huge pages, and the mounts of sf-hardware.
-# librbd reads OpenSSL's configuration.
+# librbd reads OpenSSL's configuration, and so does swtpm, which runs under its guest's profile.
 - name: Let AppArmor allow each guest its own socket and huge pages
   ansible.builtin.blockinfile:
     path: >-
@@ -37,9 +37,7 @@
       "{{ sf_snapshot_sockets.stdout | regex_replace('[^A-Za-z0-9_./-]', '?') }}/@{profile_name}" rw,
       /sys/devices/system/node/node[0-9]*/cpumap r,
       owner /dev/hugepages{2M,1G}/libvirt/qemu/** rw,
-      {% if sf_ceph_pools %}
       #include <abstractions/openssl>
-      {% endif %}
     marker: "# {mark} fleet"
     create: true
     mode: "0644"

@@ -22,6 +22,11 @@
     dest: /usr/local/sbin/sf-shutdown-seconds
     mode: "0755"
 
+- name: Find the owner of swtpm's certificate authority
+  ansible.builtin.stat:
+    path: /var/lib/swtpm-localca
+  register: sf_hypervisor_tpm_authority
+
 - name: Configure libvirt
   ansible.builtin.blockinfile:
     path: "{{ item.key }}"

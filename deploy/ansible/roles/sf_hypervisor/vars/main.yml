@@ -17,12 +17,24 @@ sf_hypervisor_base:
   - qemu-utils
   # UEFI firmware, which QEMU's packages only recommend.
   - "{{ 'qemu-efi-aarch64' if ansible_facts.architecture == 'aarch64' else 'ovmf' }}"
+  # For guests' TPMs. libvirt's packages only recommend them.
+  - swtpm
+  - swtpm-tools
   # With systemd-machined, each guest gets its own scope, outside the control group of any service.
   - systemd-container
 
 sf_hypervisor_nat: "{{ sf_node_networks is search('=libvirt:default *(,|$)') }}"
 # Also while those of an earlier run may have to be removed.
 sf_hypervisor_has_vlans: "{{ sf_vlan_list != [] or 'vlans' in sf_found.stdout_lines | default([]) }}"
+
+sf_hypervisor_qemu_conf:
+  migrate_tls_x509_verify: 1
+  migrate_tls_force: 1
+  # Only this user can sign a new TPM's certificates. A libvirtd that started before swtpm-tools made the user takes
+  # root instead; a new setting restarts it.
+  swtpm_user: "{{ sf_hypervisor_swtpm_user }}"
+  swtpm_group: "{{ sf_hypervisor_swtpm_user }}"
+sf_hypervisor_swtpm_user: "{{ sf_hypervisor_tpm_authority.stat.pw_name | default('tss') }}"
 
 sf_hypervisor_settings:
   /etc/libvirt/libvirtd.conf:
@@ -32,7 +44,7 @@ sf_hypervisor_settings:
     max_workers: 40
     # libvirtd adds no thread while calls are queued, so a few hanging guests could otherwise hold all of them.
     min_workers: 40
-  /etc/libvirt/qemu.conf: "{{ {'migrate_tls_x509_verify': 1, 'migrate_tls_force': 1} | combine(sf_qemu_conf) }}"
+  /etc/libvirt/qemu.conf: "{{ sf_hypervisor_qemu_conf | combine(sf_qemu_conf) }}"
   /etc/libvirt/virtlogd.conf:
     # A rotated console log would belong to root. sf-cut-logs limits the logs instead.
     max_size: 0
