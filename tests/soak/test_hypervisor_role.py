@@ -256,7 +256,7 @@ def test_worker_copies_a_tpm_that_it_cannot_read(site, name, other):
 @on_both_releases
 def test_tpm_helper_is_confined_and_follows_the_worker(site, name):
     host = site.hosts[name]
-    host.run("systemd-analyze verify sf-tpm.socket sf-tpm.service; systemd-analyze security --threshold=25 sf-tpm")
+    host.run("systemd-analyze verify sf-tpm.socket sf-tpm.service; systemd-analyze security --threshold=20 sf-tpm")
     assert host.run("stat -c '%U %G %a' /run/sf-tpm.sock") == "root sf 660"
     pid = host.unit("sf-tpm", "MainPID")
     assert host.run(f"grep ^CapEff /proc/{pid}/status").split()[1] == f"{CAP_DAC_OVERRIDE:016x}"
