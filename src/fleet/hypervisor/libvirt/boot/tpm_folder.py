@@ -48,11 +48,7 @@ class TpmFolder:
         try:
             with self._opened(uuid) as folder, _plain_file(folder, _STATE, "rb") as file:
                 content = file.read(STATE_BYTES_MAX + 1)
-<<<<<<< Updated upstream
                 # Otherwise a power cut could leave a state that is older than the worker's copy, and outranks it.
-=======
-                # swtpm does not sync. After a power cut, its state must not be older than a copy of it.
->>>>>>> Stashed changes
                 os.fsync(file)
                 os.fsync(folder)
         except FileNotFoundError:
