@@ -31,6 +31,7 @@ IMPORT_EXAMPLES: Final = """Examples:
   fleet instance import db 100.conf --disk-file scsi0=db.raw --map vmbr0.20=dmz --disk-bus virtio
   fleet instance import mail mail/mail.vmx --map 'VM Network=lan,address=192.0.2.25/24'
   fleet instance import wiki wiki.ova --map bridged=lan --memory 8G --pool fast
+  fleet instance import mail /etc/libvirt/qemu/mail.xml --map br0=lan
 """
 MAP_HELP: Final = (
     "The network for a bridge, BRIDGE.VLAN, port group or card; repeatable. An empty NETWORK drops the card. "
@@ -90,7 +91,9 @@ class ImportOptions:
 def import_instance(
     cli: CliContext,
     name: Annotated[str, Argument(help="The new instance's name")],
-    file: Annotated[Path, Argument(help="The guest's .vmx, .ovf or .ova file, or its .conf file of Proxmox")],
+    file: Annotated[
+        Path, Argument(help="The guest's .vmx, .ovf or .ova file, its .conf file of Proxmox, or libvirt's XML")
+    ],
     options: ImportOptions,
     hardware: HardwareOptions,
     *,
@@ -99,7 +102,10 @@ def import_instance(
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the instance, and what would be dropped")] = False,
     exit_code: ExitCode = False,
 ) -> None:
-    """Copy a stopped guest of Proxmox or VMware into a new, stopped instance. This needs qemu-img."""
+    """Copy a stopped guest of Proxmox, VMware or libvirt into a new, stopped instance. This needs qemu-img.
+
+    The new instance replaces an adopted guest, and takes over its name and its MAC addresses.
+    """
     # These load pydantic, without which commands start faster.
     from fleet.cli.guest_import.reading import read_guest
     from fleet.cli.guest_import.run import GuestImport
@@ -109,7 +115,8 @@ def import_instance(
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     choices = options.choices(cli, name, hardware)
     try:
-        guest_import = GuestImport(cli, partial(read_guest, file, options.disk_files()), choices, is_forced=force)
+        disk_files = options.disk_files()
+        guest_import = GuestImport(cli, partial(read_guest, file, disk_files), disk_files, choices, is_forced=force)
         if dry_run:
             is_accepted = guest_import.preview()
             if exit_code and not is_accepted:
@@ -119,7 +126,8 @@ def import_instance(
     except (BadGuest, BadImage) as error:
         raise Misused(str(error)) from None
     cli.output.record(instance)
+    advice = "Keep the old guest off, also at its host's next boot."
+    if guest_import.adopted is not None:
+        advice = f"The adopted guest is now {guest_import.adopted.present_name()}, and keeps its disks."
     start = f"fleet instance start {qualified(instance['namespace'], instance['name'])}"
-    print_screen(
-        cli, instance, f"Keep the old guest off, also at its host's next boot. Run `{start}`, and use its screen."
-    )
+    print_screen(cli, instance, f"{advice} Run `{start}`, and use its screen.")

@@ -56,6 +56,13 @@ def disk_bytes(source: SourceDisk | NetworkDisk) -> int:
     return int(json.loads(description)["virtual-size"])
 
 
+def backing_files(path: Path) -> list[Path]:
+    """Return the chain that the header of a qcow2 names, also while its guest runs."""
+    arguments = ["info", "--output=json", "--backing-chain", "--force-share", "-f", "qcow2", str(path.absolute())]
+    _, *bases = json.loads(_ask(SourceDisk(path, "qcow2"), arguments))
+    return [Path(base["filename"]).resolve() for base in bases]
+
+
 def read_start(source: SourceDisk | NetworkDisk, size_bytes: int) -> bytes:
     """Return at most so many bytes from the start of the disk."""
     with _address_of(source) as address, tempfile.TemporaryDirectory(prefix="fleet-import-") as temporary:

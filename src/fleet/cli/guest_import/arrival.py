@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from fleet.cli.guest_import.adopted import AdoptedGuest
 from fleet.cli.guest_import.plan import ImportPlan
 from fleet.cli.output import warn
 from fleet.cli.session import CliContext
@@ -30,7 +31,8 @@ _WITHOUT_GUEST: Final = frozenset({InstanceState.CREATING, InstanceState.ERROR})
 
 
 class Arrival:
-    def __init__(self, cli: CliContext, plan: ImportPlan, namespace: str) -> None:
+    def __init__(self, cli: CliContext, plan: ImportPlan, namespace: str, adopted: AdoptedGuest | None = None) -> None:
+        self._adopted = adopted
         self._cli = cli
         self._name = plan.request["name"]
         self._namespace = namespace
@@ -52,6 +54,8 @@ class Arrival:
 
     def create(self, request: Mapping[str, Any]) -> dict[str, Any]:
         try:
+            if self._adopted is not None:
+                return self._adopted.take_over(request)
             created: dict[str, Any] = self._cli.api.request("POST", "/instances", request)
         except ApiError as refusal:
             self._cli.api.fetch_remedies(refusal)
@@ -92,5 +96,7 @@ class Arrival:
         if deleting is not None:
             try:
                 deleting.wait(DELETE_SECONDS)  # its name and its MAC addresses are free only afterwards
+                if self._adopted is not None:
+                    self._adopted.give_name_back()
             except ClientError as error:
                 warn(error.message)

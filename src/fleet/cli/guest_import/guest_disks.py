@@ -61,6 +61,8 @@ def source_in_place(data: DiskData, reference: str, *, is_root: bool) -> SourceD
     match data:
         case DiskFile(path, "raw"):
             return formats.inspect_raw(path)
+        case DiskFile(path, is_linked_clone=True):
+            return SourceDisk(path, "qcow2")
         case DiskFile(path, described_format):
             source = formats.inspect(path, is_root=is_root)
             if described_format not in {None, source.format}:

@@ -1,7 +1,7 @@
 """The steps of `fleet instance import`. Everything that can be refused at once comes before the conversion."""
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +9,7 @@ from fleet.cli.commands.placement import is_refused, print_explanation
 from fleet.cli.disk_import import conversion
 from fleet.cli.disk_import.run import upload_progress, work_folder
 from fleet.cli.guest_import import guest_disks
+from fleet.cli.guest_import.adopted import AdoptedGuest
 from fleet.cli.guest_import.arrival import Arrival
 from fleet.cli.guest_import.plan import Choices, plan_import
 from fleet.cli.guest_import.preview import print_preview
@@ -30,14 +31,26 @@ from fleet.storage.formats.image_file import boot_warnings
 class _Uploaded:
     snapshot: Snapshot
     request: Mapping[str, Any]
+    modification_times: Mapping[str, list[int]]  # of its sources, before they were read
 
 
 class GuestImport:
     def __init__(
-        self, cli: CliContext, read_guest: Callable[[], SourceGuest], choices: Choices, *, is_forced: bool
+        self,
+        cli: CliContext,
+        read_guest: Callable[[], SourceGuest],
+        given_disks: Collection[str],
+        choices: Choices,
+        *,
+        is_forced: bool,
     ) -> None:
         conversion.require_qemu_img()
-        guest, variables = read_variables(read_guest())
+        guest = read_guest()
+        self.adopted = AdoptedGuest.described_by(cli.api, guest, cli.namespace)
+        if self.adopted is not None:
+            guest = self.adopted.with_own_disks(guest, given_disks)
+            choices = self.adopted.in_own_namespace(choices)
+        guest, variables = read_variables(guest)
         self._read_guest = read_guest
         self._cli = cli
         self._guest = guest
@@ -47,7 +60,7 @@ class GuestImport:
         self._variables = None if self._plan.variables is None else variables
         self._inspection = guest_disks.inspect(self._plan)
         self._request = self._plan.sized_request(self._inspection.sizes_bytes)
-        self._arrival = Arrival(cli, self._plan, self._namespace)
+        self._arrival = Arrival(cli, self._plan, self._namespace, self.adopted)
         self._warnings: list[str] = []
 
     def preview(self) -> bool:
@@ -59,6 +72,8 @@ class GuestImport:
             placement = self._explain()
         except ApiError as refusal:
             problems.append(refusal.message)
+        if placement is not None and self.adopted is not None:
+            plan = replace(plan, warnings=[*plan.warnings, self.adopted.outlook])
         output = self._cli.output
         if output.is_json:
             disks = {name: {"key": disk.key, "source": disk.reference} for name, disk in plan.disks.items()}
@@ -90,6 +105,8 @@ class GuestImport:
         with work_folder(work_dir) as folder:  # within it, SIGTERM and SIGHUP clean up as Ctrl-C does
             uploaded = self._upload(folder)
             with arrival.using(uploaded.snapshot):
+                if self.adopted is not None:  # the API misses a start and a stop while the node's worker is down
+                    self._require_unchanged(uploaded.modification_times)
                 created = arrival.create({**uploaded.request, "snapshot": uploaded.snapshot.uuid})
                 for warning in created.get("warnings", ()):
                     self._warn(warning)
@@ -105,11 +122,16 @@ class GuestImport:
 
     def _explain(self) -> dict[str, Any]:
         """Raise ApiError for what no node can change, such as a name or a MAC address in use."""
-        placement: dict[str, Any] = self._cli.api.request("POST", "/placements/explain", self._request)
+        if self.adopted is None:
+            placement: dict[str, Any] = self._cli.api.request("POST", "/placements/explain", self._request)
+        else:
+            placement = self.adopted.explain(self._request)
         self._cli.api.snapshots.check_import(self._arrival.snapshot_name + "-check", namespace=self._namespace)
         return placement
 
     def _require_accepted(self) -> None:
+        if self.adopted is not None:
+            self.adopted.require_stopped()
         problems = self._problems()
         if problems:
             raise Misused("\n".join(problems), "nothing was imported; --dry-run shows the whole plan")
@@ -154,13 +176,14 @@ class GuestImport:
             )
         for disk in converted.values():  # the node may need hours
             disk.path.unlink()
-        return _Uploaded(snapshot, request)
+        return _Uploaded(snapshot, request, before)
 
     def _require_unchanged(self, before: Mapping[str, list[int]]) -> None:
         """A block device has no time of its last write, so the description must tell whether its guest has started."""
         after = guest_disks.modification_times(self._inspection.sources)
         signs = [f"{name} has changed" for name in before if before[name] != after[name]]
-        signs += self._read_guest().signs_of_running
+        if self.adopted is None:  # the API tells that of an adopted guest
+            signs += self._read_guest().signs_of_running
         if signs:
             raise Misused(f"the guest ran while its disks were read: {signs[0]}; shut it down, and keep it off")
 

@@ -31,6 +31,8 @@ class DiskFile:
     path: Path
     # As qemu-img names it, if the hypervisor knows it. A guest can write any header into its raw disk.
     format: str | None = None
+    # The hypervisor wrote the header of this qcow2, and its backing file is another of its volumes.
+    is_linked_clone: bool = False
 
 
 @dataclass(frozen=True, slots=True)
