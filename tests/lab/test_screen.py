@@ -120,7 +120,7 @@ def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(la
 
             lab.complete("instance cdrom insert box second")
             assert len(open_discs(box, lab.h1)) == 1
-            lab.fleet("instance keys box ctrl-alt-del")  # SeaBIOS cannot read a drive whose disc has changed since its start
+            lab.fleet("instance keys box ctrl-alt-del")  # SeaBIOS cannot read a disc that came after its start
             screen.shows("GNU GRUB")
             screen.viewer.type("c")
             grub_reads(screen, "second")
