@@ -12,6 +12,7 @@ from typing import Final
 
 from fleet.cli.guest_import.own_folder import quoted
 from fleet.cli.guest_import.source_guest import BadGuest, DiskData, DiskFile, RbdImage, Unavailable
+from fleet.storage.formats.qcow2 import QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 
 TIMEOUT_S: Final = 60
 
@@ -52,6 +53,8 @@ class ProxmoxHost:
             hint = f" (`lvchange -ay -K {path}` activates a volume of LVM)" if path.is_relative_to("/dev") else ""
             return Unavailable(f"{quoted(volume)} should be at {path}, which does not exist{hint}")
         suffix = Path(match[2]).suffix.removeprefix(".")
+        if suffix == "qcow2" and _OWNER.search(volume):  # not an uploaded file, whose header a stranger wrote
+            return DiskFile(path, suffix, is_linked_clone=_has_backing_file(path))
         if suffix in {"qcow2", "vmdk"}:
             return DiskFile(path, suffix)
         return DiskFile(path, declared_format if declared_format in {"qcow2", "vmdk"} else "raw")
@@ -93,6 +96,12 @@ class ProxmoxHost:
         elif monitors:
             options.append("auth_supported=none")
         return ":".join(options)
+
+
+def _has_backing_file(qcow2: Path) -> bool:
+    with qcow2.open("rb") as file:
+        head = file.read(QCOW2_HEADER.size)
+    return head.startswith(QCOW2_MAGIC) and Qcow2Header.parse(head).backing_offset > 0
 
 
 def _output(*command: str) -> str:

@@ -2,6 +2,7 @@
 
 import re
 import stat
+import unicodedata
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Final
 
 from fleet.cli.guest_import import description, libvirt_domain, manifest, ovf, proxmox, safe_xml, vmx
 from fleet.cli.guest_import.ova import Archive
-from fleet.cli.guest_import.own_folder import OwnFolder, Package
+from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, Package
 from fleet.cli.guest_import.packed import GZIP_MAGIC
 from fleet.cli.guest_import.proxmox_host import ProxmoxHost
 from fleet.cli.guest_import.source_guest import (
@@ -55,7 +56,12 @@ def read_guest(path: Path, disk_files: Mapping[str, Path] = MappingProxyType({})
         raise BadGuest(f"{path}: {error}") from None
     except OSError as error:
         raise BadGuest(f"{error.filename or path} cannot be read: {reason(error)}") from None
-    return replace(guest, dropped=_limited(guest.dropped), signs_of_running=_limited(guest.signs_of_running))
+    return replace(
+        guest,
+        cards=tuple(replace(card, network=_as_typed(card.network)) for card in guest.cards),
+        dropped=_limited(guest.dropped),
+        signs_of_running=_limited(guest.signs_of_running),
+    )
 
 
 def _read(path: Path, disk_files: Mapping[str, Path]) -> SourceGuest:
@@ -154,6 +160,11 @@ def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> Sour
             if digest.spans[0] not in unread_spans and digest.spans[0].path not in unread_paths
         ),
     )
+
+
+def _as_typed(network: str) -> str:
+    """`--map` must match the name, and a keyboard gives neither a separate accent nor a no-break space."""
+    return unicodedata.normalize("NFC", network[:NAME_LENGTH_MAX]).replace("\N{NO-BREAK SPACE}", " ")
 
 
 def _limited(phrases: tuple[str, ...]) -> tuple[str, ...]:

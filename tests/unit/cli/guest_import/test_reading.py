@@ -48,6 +48,12 @@ def test_disk_file_must_name_a_disk(tmp_path: Path) -> None:
         read(tmp_path / "web.vmx", VMX, {"scsi0": Path("disk")})
 
 
+def test_name_of_a_network_can_be_typed(tmp_path: Path) -> None:
+    guest = read(tmp_path / "web.vmx", VMX.replace("VM Network", "Bu\u0308ro\xa01"))
+
+    assert guest.cards[0].network == "Büro 1"
+
+
 def test_list_of_dropped_settings_has_a_limit(tmp_path: Path) -> None:
     guest = read(tmp_path / "100.conf", PROXMOX + "".join(f"usb{number}: host=1\n" for number in range(1000)))
 
