@@ -42,6 +42,21 @@ def confirm(page, button, outcome, drive_buttons):
     page.run("$('main').focus()")
 
 
+def test_change_to_secure_boot_asks_for_new_variables(page, client):
+    box = client.instances.create("box", cpus=1, memory_mb=64, disk_gb=1).wait()
+    page.visit(f"instances/{box.uuid}")
+
+    page.activate("Update")
+    page.choose("Firmware", "secure")
+    page.sees("is required for Secure Boot")
+    page.toggle("New UEFI variables")
+    page.sees("This changes its firmware, UEFI variables.")
+    page.activate("Update")
+    page.activate("Close")
+
+    page.sees("firmware secure, new UEFI variables")
+
+
 def test_installation_from_an_iso(page, client, tmp_path):
     (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
     client.images.add("installer", str(tmp_path / "installer.iso"))

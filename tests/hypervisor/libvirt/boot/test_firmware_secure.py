@@ -7,6 +7,7 @@ import pytest
 
 from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import HypervisorError
@@ -64,19 +65,32 @@ def restart(driver: LibvirtHypervisor, spec: DomainSpec) -> str:
     return booted_loader(driver, spec.uuid, offset)
 
 
-def test_import_boots_only_the_signed_vendor_loader_also_from_its_snapshot(driver, tmp_path):
+def test_import_boots_only_the_signed_vendor_loader(driver, tmp_path):
     secure = guest("secure")
     assert Feature.SECURE_BOOT in driver.abilities().features
     create_from(driver, secure, imported(tmp_path))
     assert booted_loader(driver, UUID) == SIGNED
+
+
+@pytest.mark.soak
+def test_secure_boot_lasts_through_sleep_a_copy_and_a_restore_over_bios(driver, tmp_path):
+    secure = guest("secure")
+    create_from(driver, secure, imported(tmp_path))
+    booted_loader(driver, UUID)
     snapshot = take_snapshot(driver, UUID)
     driver.save(UUID, no_progress, never)
     driver.start(UUID)
+    offset = console_end(driver, UUID)
+    import_libvirt()[0].open(driver.uri).lookupByUUIDString(UUID).reset()
+    assert booted_loader(driver, UUID, offset) == SIGNED
     driver.stop(UUID, force=True)
 
     create_from(driver, replace(secure, uuid=COPY), snapshot)
-
     assert booted_loader(driver, COPY) == SIGNED
+
+    driver.put_virtual_hardware(guest("bios"))
+    driver.install_disk(secure, snapshot, no_progress, never, replaces=True)
+    assert restart(driver, secure) == SIGNED
 
 
 def test_variables_without_keys_never_start_under_secure_boot(driver, tmp_path):
