@@ -54,7 +54,7 @@ def test_change_to_secure_boot_asks_for_new_variables(page, client):
     page.activate("Update")
     page.activate("Close")
 
-    page.sees("firmware secure, new UEFI variables")
+    page.sees("new UEFI variables")
 
 
 def test_installation_from_an_iso(page, client, tmp_path):

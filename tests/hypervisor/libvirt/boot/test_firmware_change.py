@@ -87,6 +87,7 @@ def boot(rig, uuid, start=None) -> str:
     return booted_loader(driver, uuid, offset)
 
 
+@pytest.mark.soak
 def test_secure_boot_begins_at_the_next_start_and_lasts_through_moves(rig, uris, host_packages):
     uuid = installed_guest(rig, uris, host_packages)
     assert boot(rig, uuid) == UNSIGNED
