@@ -41,7 +41,7 @@ def guest(fleet):
     """It runs away from the floating address."""
     fleet.add_tiny_image()
     [holder] = fleet.address_holders()
-    created = fleet.api.instances.create(NAME, node=fleet.others(holder)[0].name, **SMALL_GUEST).wait()
+    created = fleet.api.instances.create(NAME, placement={"node": fleet.others(holder)[0].name}, **SMALL_GUEST).wait()
     yield created
     fleet.api.instances.delete(created).wait()
 
