@@ -171,7 +171,7 @@ def require_hosts(by_network: Mapping[str, FixedAddresses]) -> None:
 
 
 def names_only_mac(fixed: Mapping[str, Any]) -> bool:
-    """Whether a `user` network, on which QEMU chooses the IP addresses, can give an interface what is named for it."""
+    """Such an interface needs no seed, and fits a `user` network, on which QEMU chooses the IP addresses."""
     return {field for field, value in fixed.items() if value} == {"mac"}
 
 

@@ -32,7 +32,7 @@ def convert(source: SourceDisk | NetworkDisk, target: Path, on_percent: Callable
     """Write a compressed qcow2 that names no other file. The source is only read."""
 
     def watch(percent: int) -> None:
-        _require_space(target.parent)
+        require_space(target.parent)
         on_percent(percent)
 
     if isinstance(source, SourceDisk):
@@ -42,7 +42,7 @@ def convert(source: SourceDisk | NetworkDisk, target: Path, on_percent: Callable
         try:
             qemu_img.compress_file(address, source.format, target.absolute(), watch)
         except HypervisorError as error:
-            _require_space(target.parent)
+            require_space(target.parent)
             raise BadImage(f"{source.name} cannot be converted: {error.detail}") from None
     on_percent(100)
     with target.open("rb") as file:
@@ -71,7 +71,7 @@ def read_start(source: SourceDisk | NetworkDisk, size_bytes: int) -> bytes:
         return target.read_bytes()
 
 
-def _require_space(folder: Path) -> None:
+def require_space(folder: Path) -> None:
     if shutil.disk_usage(folder).free < FREE_BYTES_MIN:
         raise Misused(f"{folder.parent} has less than {FREE_BYTES_MIN // MIB} MiB left", OTHER_FOLDER)
 

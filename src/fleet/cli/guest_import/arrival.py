@@ -25,7 +25,7 @@ from fleet.client.records import Snapshot
 from fleet.client.waiting import create_operation
 from fleet.model.lifecycle import InstanceState
 
-NAME_PART_LENGTH_MAX: Final = 47  # leaves room for the rest of a snapshot's name
+NAME_PART_LENGTH_MAX: Final = 40  # leaves room for the rest of a snapshot's name, and a suffix
 DELETE_SECONDS: Final = 60
 _WITHOUT_GUEST: Final = frozenset({InstanceState.CREATING, InstanceState.ERROR})
 
@@ -68,6 +68,18 @@ class Arrival:
         waiting = WaitOptions(wait=True).for_a_disk()
         instance: dict[str, Any] = wait_for(self._cli, self._name, accepted, waiting, is_undone=True)
         return instance
+
+    @contextmanager
+    def uploading(self) -> Iterator[None]:
+        """An interrupted upload cancels its snapshot, unless the API has just completed it."""
+        try:
+            yield
+        except KeyboardInterrupt:
+            with suppress(ClientError):
+                completed = self.earlier_snapshot()
+                if completed is not None:
+                    self._clean_up(completed, with_instance=False)
+            raise
 
     @contextmanager
     def using(self, snapshot: Snapshot) -> Iterator[None]:

@@ -1,5 +1,6 @@
 """The networks of an imported guest. Only `--map` decides them, because a guess could choose the wrong VLAN."""
 
+import unicodedata
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -58,14 +59,17 @@ def map_cards(
 def _targets(maps: Sequence[str], sources: set[str]) -> dict[str, str]:
     """Ignore the sources that this guest lacks, so that one list of options serves all guests of a cluster."""
     targets: dict[str, str] = {}
-    for text in maps:
+    by_spelling = {unicodedata.normalize("NFC", name): name for name in sources}  # macOS stores accents apart
+    for given in maps:
+        text = unicodedata.normalize("NFC", given)
         if "=" not in text:
             raise Misused(f"--map {text}: {_EXAMPLE}")
         # The name of a port group may itself hold an equals sign.
-        source = max((name for name in sources if text.startswith(f"{name}=")), key=len, default=None)
-        if source is None:
+        spelling = max((name for name in by_spelling if text.startswith(f"{name}=")), key=len, default=None)
+        if spelling is None:
             continue
-        target = text.removeprefix(f"{source}=").strip()
+        source = by_spelling[spelling]
+        target = text.removeprefix(f"{spelling}=").strip()
         if targets.setdefault(source, target) != target:
             raise Misused(f"--map gives {source} two networks: {targets[source]} and {target}")
     return targets

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from threading import Thread
 
@@ -139,7 +140,7 @@ def _unpacked(file: PackedFile, folder: Path, bars: Steps, *, is_root: bool) -> 
     advance = bars.count(f"{file.name}: unpacked", 1)
     try:
         try:
-            packed.unpack(file, target)
+            packed.unpack(file, target, partial(conversion.require_space, folder))
         except OSError as error:
             raise Misused(f"{file.name} cannot be unpacked: {reason(error)}", conversion.OTHER_FOLDER) from None
         advance()

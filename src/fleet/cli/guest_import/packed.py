@@ -4,7 +4,7 @@ import gzip
 import io
 import os
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -52,8 +52,8 @@ def blocks(spans: Sequence[Span]) -> Iterator[bytes]:
         yield from iter(lambda: file.read(MIB), b"")
 
 
-def unpack(packed: PackedFile, target: Path) -> None:
-    """Write the file's content to a new, sparse file."""
+def unpack(packed: PackedFile, target: Path, watch: Callable[[], None] = lambda: None) -> None:
+    """Write the file's content to a new, sparse file. `watch` comes before each write, and may raise."""
     with io.BufferedReader(_Joined(packed.spans), MIB) as joined, target.open("xb") as output:
         source = gzip.GzipFile(fileobj=joined) if packed.is_gzip else joined
         try:
@@ -61,6 +61,7 @@ def unpack(packed: PackedFile, target: Path) -> None:
                 if block == _ZEROS:
                     output.seek(len(block), os.SEEK_CUR)
                 else:
+                    watch()
                     output.write(block)
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
             raise BadGuest(f"{quoted(packed.name)} is truncated or damaged ({error}); copy it again") from None

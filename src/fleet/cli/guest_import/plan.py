@@ -66,6 +66,11 @@ class ImportPlan:
         request = {"disk_gb": sizes_gb[ROOT], **self.request}
         if "data_disks" in request:
             request["data_disks"] = [{"size_gb": sizes_gb.get(disk["name"]), **disk} for disk in request["data_disks"]]
+        for disk in request.get("data_disks", ()):
+            if disk["size_gb"] < sizes_gb.get(disk["name"], 0):
+                raise Misused(
+                    f"--data-disk {disk['name']}: the disk has {sizes_gb[disk['name']]} GiB, and cannot shrink"
+                )
         return request
 
 

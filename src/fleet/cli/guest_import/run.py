@@ -93,7 +93,7 @@ class GuestImport:
         instance = arrival.instance_from(earlier) if earlier else None
         if earlier is not None and instance is not None:
             note("an earlier run of this command has uploaded the disks; finishing its import")
-            with arrival.using(earlier):
+            with work_folder(work_dir), arrival.using(earlier):  # it sweeps the folder of that run
                 return self._result(arrival.wait(instance["uuid"]))
         self._require_accepted()
         if earlier is not None:  # the guest may have run since
@@ -114,7 +114,7 @@ class GuestImport:
 
     def _problems(self) -> list[str]:
         problems = [*self._plan.problems, *self._inspection.problems]
-        signs = list(dict.fromkeys([*self._guest.signs_of_running, *self._inspection.signs_of_running]))
+        signs = self._guest.signs_of_running or dict.fromkeys(self._inspection.signs_of_running)
         if signs and not self._is_forced:
             remedy = "shut it down; if it is off, or has crashed, --force imports it as it is"
             problems.insert(0, f"the guest seems to run: {', and '.join(signs)}; {remedy}")
@@ -126,7 +126,8 @@ class GuestImport:
             placement: dict[str, Any] = self._cli.api.request("POST", "/placements/explain", self._request)
         else:
             placement = self.adopted.explain(self._request)
-        self._cli.api.snapshots.check_import(self._arrival.snapshot_name + "-check", namespace=self._namespace)
+        unused_name = f"{self._arrival.snapshot_name}-check"  # a killed run may still hold the real name
+        self._cli.api.snapshots.check_import(unused_name, namespace=self._namespace)
         return placement
 
     def _require_accepted(self) -> None:
@@ -143,7 +144,7 @@ class GuestImport:
 
     def _upload(self, folder: Path) -> _Uploaded:
         plan = self._plan
-        with steps(console(error=True)) as bars:
+        with steps(console(error=True)) as bars, self._arrival.uploading():
             before = guest_disks.modification_times(self._inspection.sources)
             converted = guest_disks.convert(plan, self._inspection, self._guest.digests, folder, bars)
             if not self._is_forced:

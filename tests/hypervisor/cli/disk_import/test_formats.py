@@ -227,7 +227,7 @@ def test_doubtful_disk_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "it is open" in warnings_of(patch(made("qcow2", "disk.qcow2"), 79, b"\1"))
     Path("disk.vmdk.lck").mkdir()
     assert "lck lies beside it and its header" in warnings_of(patch(Path("disk.vmdk"), 72, b"\1"))
-    monkeypatch.setattr(conversion, "_require_space", lambda _folder: patch(Path("source.raw"), MIB, b"new"))
+    monkeypatch.setattr(conversion, "require_space", lambda _folder: patch(Path("source.raw"), MIB, b"new"))
     assert "changed while it was read" in warnings_of(Path("source.raw"))
 
 

@@ -56,8 +56,8 @@ def test_guest_gets_no_connection_that_it_did_not_have() -> None:
     assert list(mapped([], "new=lan").cards) == ["lan"]
 
 
-def test_port_group_may_hold_an_equals_sign_and_a_comma() -> None:
-    card = GuestCard(key="ethernet0", model="vmxnet3", network="VLAN=20, Büro")
+def test_port_group_may_hold_an_equals_sign_a_comma_and_a_separate_accent() -> None:
+    card = GuestCard(key="ethernet0", model="vmxnet3", network="VLAN=20, Bu\u0308ro")
     assert list(mapped([card], "VLAN=20, Büro=lan").cards) == ["lan"]
 
 

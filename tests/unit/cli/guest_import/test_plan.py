@@ -83,6 +83,11 @@ def test_options_outrank_the_description() -> None:
     ]
 
 
+def test_data_disk_cannot_shrink() -> None:
+    with pytest.raises(Misused, match="has 3 GiB, and cannot shrink"):
+        planned({"data_disks": [{"name": "b", "size_gb": 2}]}, disks=(disk("a"), disk("b", size_bytes=3 * GIB)))
+
+
 def test_each_disk_gets_a_valid_name_of_its_own() -> None:
     keys = ("a", "root", "Disk 1", "disk:1", "é", "x" * 30, "data-1", "data-6", "***")
 

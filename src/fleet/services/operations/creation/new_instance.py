@@ -19,6 +19,7 @@ from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.ceilings import under_ceilings
 from fleet.model.descent import new_disk
 from fleet.model.errors import NoSuch
+from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
@@ -225,7 +226,8 @@ def finish(ctx: Context, new: Creation, placed: Placed) -> Created:
     warnings = placed.warnings + misspellings.image_warnings(ctx, request, nodes)
     if placed.node_id in nodes.by_id:
         warnings += nothing_to_boot.warnings(request, nodes.attributes[nodes.by_id[placed.node_id]])
-    if not request.virtual_hardware.seed and (request.interfaces or request.fixed_addresses):
+    names_addresses = not all(names_only_mac(vars(fixed)) for fixed in request.fixed_addresses.values())
+    if not request.virtual_hardware.seed and (request.interfaces or names_addresses):
         warnings += (NO_SEED,)
     return new.response(placed.node, warnings)
 
