@@ -166,19 +166,23 @@ def tiny_image(host_packages: Path) -> TinyImage:
     return TinyImage(host_packages / "vmlinuz", host_packages / "initramfs")
 
 
-@pytest.fixture
-def qemu_img(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Put the unpacked qemu-img, qemu-io and qemu-nbd on the PATH. Installed programs are not unpacked."""
-    programs = host_packages / "root/usr/bin"
+def path_with_qemu_img(packages: Path, folder: Path) -> str:
+    """Return a PATH with the unpacked qemu-img, qemu-io and qemu-nbd. Installed programs are not unpacked."""
+    programs = packages / "root/usr/bin"
     if not (programs / "qemu-img").exists():
-        return
-    libraries = shlex.quote(str(host_packages / "root" / LIBRARIES))
-    (tmp_path / "bin").mkdir()
+        return os.environ["PATH"]
+    libraries = shlex.quote(str(packages / "root" / LIBRARIES))
+    (folder / "bin").mkdir()
     for name in ("qemu-img", "qemu-io", "qemu-nbd"):
-        wrapper = tmp_path / "bin" / name
+        wrapper = folder / "bin" / name
         wrapper.write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {shlex.quote(str(programs / name))} "$@"\n')
         wrapper.chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
+    return f"{folder / 'bin'}{os.pathsep}{os.environ['PATH']}"
+
+
+@pytest.fixture
+def qemu_img(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", path_with_qemu_img(host_packages, tmp_path))
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ RAW_BODIES = {
     ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}"),
     ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}/pieces"),
     ("PUT", "/snapshot-imports/{uuid}/disks/{disk}"),
+    ("PUT", "/snapshot-imports/{uuid}/variables"),
     ("POST", "/nodes/{name}/calls/{call_name}"),
 }
 FOR_CONTROL_HOSTS = {"send_copy", "wake_mirror"}  # they refuse the admin's token before they look at the body

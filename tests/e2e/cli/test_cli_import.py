@@ -1,0 +1,202 @@
+"""`fleet instance import` as a process, against real daemons with simulated nodes."""
+
+import hashlib
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from fleet.client import Client
+from fleet.model.units import MIB
+from fleet.trial.control_plane import command_path
+from tests.benchmarks.guests import BOOT_SECTOR
+from tests.faults.cluster import Cluster
+from tests.hypervisor.conftest import host_packages, qemu_img
+from tests.servers import HOST
+from tests.support.guests.foreign_guests import write_ova
+from tests.support.rigs.rig import WAIT_SECONDS_MAX
+
+__all__ = ["host_packages", "qemu_img"]
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600), pytest.mark.usefixtures("qemu_img")]
+
+MAC = "00:50:56:12:34:56"
+ON_THE_NODE = "worker_before_hypervisor_create"
+OVA = ("db", "db.ova", "--map", "VM Network=lan")
+VMX = f"""
+memsize = "64"
+guestOS = "debian12-64"
+scsi0.present = "TRUE"
+scsi0:0.present = "TRUE"
+scsi0:0.fileName = "db.vmdk"
+ethernet0.present = "TRUE"
+ethernet0.networkName = "VM Network"
+ethernet0.addressType = "static"
+ethernet0.address = "{MAC}"
+"""
+
+
+class Importer:
+    """A user's machine, with the guest's files in the current folder."""
+
+    def __init__(self, cluster: Cluster, api: Client, folder: Path) -> None:
+        self.cluster = cluster
+        self.api = api
+        self.work_dir = folder / "work"
+        self.work_dir.mkdir()
+        self.login = {"FLEET_KEY_FILE": str(cluster.folder / "admin.key")}
+
+    def start(self, *arguments: str) -> subprocess.Popen[str]:
+        own = {"FLEET_URL": self.api.url, "TMPDIR": str(self.work_dir), "XDG_CACHE_HOME": str(Path.cwd() / "cache")}
+        return subprocess.Popen(
+            ["env", "--default-signal=INT", command_path("fleet"), "instance", "import", *arguments],
+            env=os.environ | own | self.login,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    def run(self, *arguments: str, status: int = 0) -> str:
+        with self.start(*arguments) as process:
+            out, err = process.communicate(timeout=WAIT_SECONDS_MAX)
+        assert process.returncode == status, out + err
+        return out if "--json" in arguments else out + err
+
+    def leftovers(self) -> list[object]:
+        store = self.cluster.folder / "snapshots"
+        return [*self.api.snapshots.list(), *store.glob("*-*"), *store.glob("incoming/*"), *self.work_dir.iterdir()]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with ExitStack() as stack:
+        cluster = Cluster(stack, [ON_THE_NODE], None)
+        cluster.publish()
+        yield cluster
+
+
+@pytest.fixture
+def importer(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Importer]:
+    monkeypatch.chdir(tmp_path)
+    Path("root.raw").write_bytes(BOOT_SECTOR + os.urandom(MIB - len(BOOT_SECTOR)))
+    Path("data.raw").write_bytes(os.urandom(MIB))
+    write_ova(tmp_path / "db.ova", [Path("root.raw"), Path("data.raw")], mac=MAC)
+    with Client(f"http://{HOST}:{cluster.api.port}", key=(cluster.folder / "admin.key").read_text()) as api:
+        importer = Importer(cluster, api, tmp_path)
+        yield importer
+        cluster.release(ON_THE_NODE)
+        left = importer.leftovers()
+        for instance in api.instances.list():
+            api.instances.delete(instance).wait()
+    assert left == []
+
+
+def test_dry_run_shows_the_instance_and_changes_nothing(importer: Importer) -> None:
+    unmapped = importer.run("db", "db.ova", "--dry-run", "--exit-code", status=1)
+    assert "--map 'VM Network=NETWORK'" in unmapped
+    assert "its bus scsi, for sata" in unmapped
+
+    preview = json.loads(importer.run(*OVA, "--memory", "128M", "--dry-run", "--exit-code", "--json"))
+
+    assert (preview["request"]["memory_mb"], preview["problems"]) == (128, [])
+    assert preview["request"]["fixed_addresses"] == {"lan": {"mac": MAC}}
+    assert preview["placement"]["ranked"]
+    assert importer.api.instances.list() == []
+
+
+@pytest.mark.parametrize("gzip", [False, True])
+def test_ova_becomes_a_stopped_instance(importer: Importer, gzip: bool) -> None:
+    write_ova(Path("db.ova"), [Path("root.raw"), Path("data.raw")], mac=MAC, gzip=gzip)
+    digest = hashlib.sha256(Path("db.ova").read_bytes()).digest()
+
+    result = json.loads(importer.run(*OVA, "--json"))
+
+    instance = importer.api.instances.get(result["uuid"])
+    assert (instance.state, instance.raw["fixed_addresses"]["lan"]["mac"], len(instance.data_disks)) == (
+        "stopped",
+        MAC,
+        1,
+    )
+    assert (instance.raw["virtual_hardware"]["disk_bus"], instance.raw["virtual_hardware"]["seed"]) == ("sata", False)
+    assert ["cannot keep a name" in warning for warning in result["warnings"]] == [True]
+    assert hashlib.sha256(Path("db.ova").read_bytes()).digest() == digest
+
+
+def test_what_the_cluster_refuses_comes_before_the_conversion(importer: Importer) -> None:
+    importer.run(*OVA)
+
+    for arguments, cause in ((OVA, "named db"), (("copy", *OVA[1:]), MAC)):
+        refusal = importer.run(*arguments, status=1)
+        assert (cause in refusal, "converted" in refusal) == (True, False), refusal
+    too_large = importer.run(
+        "big", "db.ova", "--map", "VM Network=lan,mac=02:00:00:00:00:01", "--memory", "1T", status=1
+    )
+    assert "nothing was uploaded" in too_large
+
+
+def test_tenant_gets_a_new_mac_address(importer: Importer) -> None:
+    importer.api.request("POST", "/auth/namespaces", {"name": "ci"})
+    key = importer.api.request("POST", "/auth/namespaces/ci/keys", {"name": "import"})["key"]
+    importer.login = {"FLEET_NAMESPACE": "ci", "FLEET_KEY": key}
+
+    assert "only the admin's import keeps it" in importer.run(*OVA)
+
+    [instance] = importer.api.instances.list()
+    assert (instance.namespace, instance.state, instance.fixed_addresses) == ("ci", "stopped", {})
+
+
+def test_damaged_archive_leaves_nothing(importer: Importer) -> None:
+    whole = Path("db.ova").read_bytes()
+    middle = len(whole) * 3 // 4
+    Path("db.ova").write_bytes(whole[:middle] + bytes([whole[middle] ^ 1]) + whole[middle + 1 :])
+    assert "manifest" in importer.run(*OVA, status=2)
+    Path("db.ova").write_bytes(whole[:middle])
+    assert "truncated" in importer.run(*OVA, status=2)
+
+    assert importer.api.instances.list() == []
+
+
+def test_guest_that_seems_to_run_needs_force(importer: Importer) -> None:
+    subprocess.run(["qemu-img", "convert", "-f", "raw", "-O", "vmdk", "root.raw", "db.vmdk"], check=True)
+    Path("db.vmx").write_text(VMX)
+    Path("db.vmx.lck").mkdir()
+    arguments = ("db", "db.vmx", "--map", "VM Network=lan")
+
+    assert "seems to run: 'db.vmx.lck' lies beside it;" in importer.run(*arguments, status=2)
+    importer.run(*arguments, "--force")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_import_leaves_nothing(importer: Importer, number: signal.Signals) -> None:
+    cluster = importer.cluster
+    is_held = cluster.hold(ON_THE_NODE)
+    with importer.start(*OVA) as process:
+        cluster.wait(is_held, "the node begins the create")
+        process.send_signal(number)
+        cluster.wait(lambda: importer.api.instances.list()[0].state == "deleting", "the command deletes the instance")
+        cluster.release(ON_THE_NODE)
+        process.communicate(timeout=WAIT_SECONDS_MAX)
+
+    assert (process.returncode, importer.api.instances.list()) == (130, [])
+
+
+@pytest.mark.parametrize("keeps_instance", [True, False])
+def test_repeat_completes_a_killed_import(importer: Importer, keeps_instance: bool) -> None:
+    cluster = importer.cluster
+    is_held = cluster.hold(ON_THE_NODE)
+    with importer.start(*OVA) as process:
+        cluster.wait(is_held, "the node begins the create")
+        process.kill()
+    cluster.release(ON_THE_NODE)
+    [first] = importer.api.instances.list()
+    if not keeps_instance:
+        importer.api.instances.delete(first).wait()
+
+    result = json.loads(importer.run(*OVA, "--json"))
+
+    assert (result["uuid"] == first.uuid, result["state"]) == (keeps_instance, "stopped")
