@@ -5,6 +5,7 @@ With FLEET_TEST_KEPT_COPY, these stay in that folder, and later runs skip the fi
 kept hosts to the first half that runs.
 """
 
+import contextlib
 import json
 import os
 import shutil
@@ -48,7 +49,7 @@ def guests_before(elsewhere):
     record = elsewhere / "guests.json"
     if not record.exists():
         shutil.rmtree(elsewhere / "s3", ignore_errors=True)
-        with checklist_site.kept_or_new_machines() as site, inside(site), s3_server(elsewhere / "s3"):
+        with prepared_site() as site, inside(site), s3_server(elsewhere / "s3"):
             install(site)
             shown = take_two_nights(site)
             shutil.copytree(site.inventory, elsewhere / "fleet-site", dirs_exist_ok=True)
@@ -58,15 +59,18 @@ def guests_before(elsewhere):
     return json.loads(record.read_text())
 
 
-def prepare(site):
-    (site.folder / "shared/snapshots").mkdir(exist_ok=True)
-    for host in site.hosts.values():
-        host.offer(images.further_packages(host.release, "restic"))
-        host.run("ln -sfT /mnt/shared/snapshots /mnt/snapshots")
+@contextlib.contextmanager
+def prepared_site():
+    """Call this outside of the site's network, from which restic cannot be downloaded."""
+    with checklist_site.kept_or_new_machines() as site:
+        (site.folder / "shared/snapshots").mkdir(exist_ok=True)
+        for host in site.hosts.values():
+            host.offer(images.further_packages(host.release, "restic"))
+            host.run("ln -sfT /mnt/shared/snapshots /mnt/snapshots")
+        yield site
 
 
 def install(site):
-    prepare(site)
     make_password, _ = blocks("backup.md", "Copy everything off site")
     if not (site.inventory / "secrets/restic.password").exists():
         shell(site, make_password)
@@ -120,8 +124,7 @@ def sets_of(fleet):
 @pytest.fixture
 def new_site(elsewhere, guests_before):
     """Steps 1 and 2 of the page."""
-    with checklist_site.kept_or_new_machines() as site, inside(site), s3_server(elsewhere / "s3"):
-        prepare(site)
+    with prepared_site() as site, inside(site), s3_server(elsewhere / "s3"):
         left_out = shutil.ignore_patterns("*.whl", *OF_NEW_CEPH)
         shutil.copytree(elsewhere / "fleet-site", site.inventory, ignore=left_out, dirs_exist_ok=True)
         images.build_wheel(site.inventory)
