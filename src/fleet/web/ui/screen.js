@@ -152,7 +152,7 @@ export class Screen {
   #statusText() {
     if (this.#line?.obstacle) return `Waiting to connect: ${this.#line.obstacle}.`;
     if (!this.#line?.isOpen || !this.#isShown) return "Connecting…";
-    return "The screen is live. Ctrl-] frees the keyboard. Log out before you leave: the guest does not notice it.";
+    return "The screen is live. Ctrl-] frees the keyboard. Log out before you leave, or your session stays open.";
   }
 
   #draw() {

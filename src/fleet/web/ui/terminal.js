@@ -113,7 +113,7 @@ export class Terminal {
     if (this.#line?.obstacle) return `Waiting to connect: ${this.#line.obstacle}.`;
     if (!this.#line?.isOpen) return "Connecting…";
     if (this.#line.queuedBytes) return `Pasting, ${fileSize(this.#line.queuedBytes)} left. Ctrl-C drops the rest.`;
-    return "Connected. Enter shows the prompt. Log out before you leave: the guest does not notice it.";
+    return "Connected. Enter shows the prompt. Log out before you leave, or your session stays open.";
   }
 
   #draw() {
