@@ -119,7 +119,7 @@ def _press_of_combination(combination: str) -> KeyPress:
     for name in names:
         code = KEY_CODES.get(_OTHER_NAMES.get(name, name))
         if code is None:
-            advice = suggestion(name, [*KEY_CODES, *_OTHER_NAMES]) or "; send words and signs as a text"
+            advice = suggestion(name, [*KEY_CODES, *_OTHER_NAMES]) or "; send words and signs with --text"
             raise invalid("keys", f"no key has the name {shown(name)}{advice}")
         codes.append(code)
     if len(set(codes)) != len(codes):

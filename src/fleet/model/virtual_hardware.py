@@ -117,7 +117,9 @@ DEFAULT_VIRTUAL_HARDWARE: Final = VirtualHardware()
 
 def _disc_name(text: str) -> str:
     if text and not is_label(text):
-        raise ValueError(f"{shown(text)} is not an image's name: it must be {LABEL_SYNTAX}, or empty for no disc")
+        advice = "; register a file first, with `fleet image add NAME FILE`" if "/" in text else ""
+        rule = f"it must be {LABEL_SYNTAX}, or empty for no disc"
+        raise ValueError(f"{shown(text)} is not an image's name: {rule}{advice}")
     return text
 
 

@@ -20,7 +20,7 @@ def test_combination_holds_its_keys_in_order(combination):
     [
         ("ctrl-alt-dell", "no key has the name 'dell'; did you mean del?"),
         ("page_up", "did you mean pageup?"),
-        ("qwzxyv", "send words and signs as a text"),
+        ("qwzxyv", "send words and signs with --text"),
         ("ctrl--", "is `minus`"),
         ("", "lacks a key's name"),
         ("down-down", "has a key twice"),
