@@ -3,6 +3,7 @@
 from typing import Any
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor.libvirt.xml.tpm import has_tpm
 from fleet.hypervisor.libvirt.xml.virtual_hardware import drive_in
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.stored_request import StoredRequest
@@ -24,7 +25,7 @@ def present_hardware_in(domain: ET.Element, request: StoredRequest) -> dict[str,
         present["nic_model"] = card
     if domain.find("os/loader[@secure='yes']") is not None:
         present["firmware"] = GuestFirmware.SECURE.value
-    if domain.find("devices/tpm") is not None:
+    if has_tpm(domain):
         present["tpm"] = True
     if clock is not None:
         present["clock"] = clock.get("timezone", "")

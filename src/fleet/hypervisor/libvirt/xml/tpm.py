@@ -7,19 +7,23 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.elements import add, remove
 
 TPM_MARK: Final = "had_tpm"  # in the metadata: a TPM was made for the guest. It stays when the device goes.
-_DEVICE: Final = "devices/tpm[backend]"
+_DEVICE: Final = "devices/tpm/backend[@type='emulator'][@persistent_state='yes']/.."
 
 
 def has_tpm(domain: ET.Element) -> bool:
-    return domain.find(f"{_DEVICE}/backend[@type='emulator']") is not None
+    """A TPM that an operator has added with `virsh edit` is not fleet's, unless its state is persistent too."""
+    return domain.find(_DEVICE) is not None
 
 
 def put_tpm(domain: ET.Element, *, wanted: bool) -> None:
     if has_tpm(domain) and not wanted:
         remove(domain, _DEVICE)
     if wanted and not has_tpm(domain):
+        backend = domain.find("devices/tpm/backend[@type='emulator'][@version='2.0']")  # of an operator
+        if backend is None:
+            backend = _add_device(domain)
         # Otherwise libvirt deletes the state with a transient domain, and on the source of a migration.
-        _add_device(domain).set("persistent_state", "yes")
+        backend.set("persistent_state", "yes")
 
 
 def with_tpm(xml: str, *, wanted: bool) -> str:
