@@ -28,7 +28,7 @@ class Trial:
         script = f'. "$0"/env.sh; fleet --json {words}'
         done = subprocess.run(["sh", "-c", script, self.state], capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
-        return json.loads(done.stdout)
+        return json.loads(done.stdout) if done.stdout else None
 
     def create(self, name: str, options: str) -> SshGuest:
         self.fleet(
