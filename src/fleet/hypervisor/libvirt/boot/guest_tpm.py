@@ -66,6 +66,10 @@ class GuestTpm:
             return None  # it keeps no guest from starting
         return trouble
 
+    def lock(self, uuid: str) -> threading.RLock:
+        """Hold it while the copy or its pool changes. Take no lane of libvirt meanwhile."""
+        return self._locks.setdefault(uuid, threading.RLock())
+
     def provide(self, spec: DomainSpec, *, replaces_missing: bool) -> None:
         """Give a domain without a process its first TPM."""
 
@@ -105,7 +109,7 @@ class GuestTpm:
 
     def install(self, uuid: str, root: GuestVolumes) -> bool:
         """Give a guest without a process a working state. False: it has no state."""
-        with self._lock(uuid):
+        with self.lock(uuid):
             if self._working_state(uuid) is None:
                 saved_variables.load_missing(root)
                 copy = read_tpm_copy(root.folder)
@@ -119,7 +123,7 @@ class GuestTpm:
 
     def copy(self, uuid: str, root: GuestVolumes) -> None:
         """Bring the copy in the folder up to date. Only for a guest that belongs on this node."""
-        with self._lock(uuid):
+        with self.lock(uuid):
             state = self._working_state(uuid)
             if state is None:
                 saved_variables.load_missing(root)
@@ -171,7 +175,7 @@ class GuestTpm:
 
     def give_way(self, uuid: str, root: GuestVolumes) -> None:
         """Let the copy count from now on, because a restore is about to replace it."""
-        with self._lock(uuid):
+        with self.lock(uuid):
             self.copy(uuid, root)
             saved_variables.save(root)
             self.remove(uuid)
@@ -188,7 +192,7 @@ class GuestTpm:
 
     def remove(self, uuid: str) -> None:
         """Remove the working state of a guest without a process."""
-        with self._lock(uuid):
+        with self.lock(uuid):
             self._await_swtpm(partial(self.files.remove, uuid))
             self._troubles.pop(uuid, None)
 
@@ -211,7 +215,7 @@ class GuestTpm:
             maker.destroy()
         if state is None:
             raise refused(f"libvirt does not keep the states of TPMs where the worker looks ({self.files.access.path})")
-        with self._lock(uuid):
+        with self.lock(uuid):
             write_tpm_copy(root.folder, state)
             saved_variables.save(root)
             self.install(uuid, root)
@@ -242,6 +246,3 @@ class GuestTpm:
                 time.sleep(POLL_SECONDS)
             else:
                 return
-
-    def _lock(self, uuid: str) -> threading.RLock:
-        return self._locks.setdefault(uuid, threading.RLock())

@@ -13,7 +13,7 @@ A node can still have the domain of an evacuated guest, whose variables are outd
 
 import os
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -96,7 +96,8 @@ class VariableCopies:
     def _bring_into_pool(self, definition: ParsedDomain, root: GuestVolumes) -> bool:
         file = Path(definition.nvram) if definition.nvram else None
         if not root.folder_is_in_pool:
-            saved_variables.save_changes(root, file)
+            with self._tpm.lock(definition.domain.uuid) if definition.domain.had_tpm else nullcontext():
+                saved_variables.save_changes(root, file)
         elif file is not None and self._is_in_root_pool(definition):
             _sync(file)
         elif file is not None:

@@ -20,6 +20,7 @@ worker has left, also on another node that shares the pools (`swaps.py`).
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -27,11 +28,10 @@ from typing import Any
 
 from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi, write_variables
+from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi, read_variables, write_variables
 from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.boot.state_files import (
     SECRET_MODE,
-    read_state,
     read_tpm_copy,
     unpack_state,
     write_tpm_copy,
@@ -44,6 +44,7 @@ from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
+from fleet.storage.firmware_state import FirmwareState, has_header
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.incoming import receive_file
@@ -87,7 +88,12 @@ class DiskInstall:
             received = self._receive(progress, cancelled)
             # A pool may have gone offline meanwhile. The default pool always takes part: it leads to the others.
             swap = self._swaps.new({DEFAULT_POOL, *(disk.pool for disk in self._disks)})
-            put_in_place = partial(self._put_in_place, swap=swap, received=received, image=image)
+
+            def put_in_place(connection: Any) -> None:
+                # During the swap, a copy of the TPM would bring the former state back from the pool, or into it.
+                with self.tpm.lock(self.spec.uuid) if self._involves_tpm else nullcontext():
+                    self._put_in_place(connection, swap, received, image)
+
             with file_errors("the snapshot cannot be put in place"):
                 # The lane keeps a start of the guest out until the call has ended.
                 self.link.call(put_in_place, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
@@ -203,17 +209,21 @@ class DiskInstall:
         root = self._root_volumes
         folder = self._transit.folder(root.pool)
         parts = {} if received.uefi is None else {VARIABLES: str(received.uefi.variables)}
-        if not self._involves_tpm:
+        tpm = None
+        if self._involves_tpm:
+            self.tpm.give_way(self.spec.uuid, root)
+            tpm = read_tpm_copy(folder) or read_tpm_copy(root.folder)
+        if tpm is not None:
+            write_tpm_copy(folder, tpm)
+            parts[TPM_STATE] = str(folder / TPM_STATE)
+        if root.folder_is_in_pool or not parts:
             return parts
-        self.tpm.give_way(self.spec.uuid, root)
-        tpm = read_tpm_copy(folder) or read_tpm_copy(root.folder)
-        if tpm is None:
+        # Also without a TPM: a guest can write variables that the pool's reader would take for a packed state.
+        content = FirmwareState(variables=read_variables(folder), tpm=tpm).packed() or b""
+        if not has_header(content):
             return parts
-        write_tpm_copy(folder, tpm)
-        if root.folder_is_in_pool:
-            return {**parts, TPM_STATE: str(folder / TPM_STATE)}
         packed = self._secret_file()
-        packed.write_bytes(read_state(folder).packed() or b"")
+        packed.write_bytes(content)
         return {VARIABLES: str(packed)}
 
     def _secret_file(self) -> Path:
