@@ -139,6 +139,21 @@ def test_restore_brings_back_the_bus_with_which_the_disk_had_booted(site, booted
     assert site.instance(uuid).pending_hardware == {}
 
 
+def test_evacuation_from_a_snapshot_brings_back_its_bus_on_a_node_that_has_it(site, monkeypatch):
+    (uuid,) = site.fill(1, virtual_hardware=SATA)
+    taken(site, uuid, "before")
+    update(site, uuid, disk_bus="virtio")
+    power(site, uuid, "reboot")
+    *lacking, able = OTHERS
+    lack(site, Feature.SATA, *lacking)
+    monkeypatch.setattr(evacuate, "worker_answers", lambda ctx, node: False)
+
+    assert site.run(site.evacuate(restore=True)).state == "done"
+
+    instance = site.instance(uuid)
+    assert (instance.node, instance.virtual_hardware.disk_bus, instance.pending_hardware) == (able, "sata", {})
+
+
 def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):
     site.fill(1, virtual_hardware=SATA)
     (domain,) = site.driver("n1").domains()

@@ -50,6 +50,7 @@ from fleet.services.operations.engine.undo import Leftovers, abort_move, leftove
 from fleet.services.operations.moves import displaced_disks
 from fleet.services.operations.moves.move_job import MoveJob
 from fleet.services.operations.power import end_rescue
+from fleet.services.operations.snapshots import restored_hardware
 
 CLEAN_UP_SECONDS: Final = 2.0
 _ROOT_ACTIONS: Final[dict[str, DiskAction]] = {
@@ -161,7 +162,13 @@ def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskA
         overrides["portable_seed"] = True  # the guest adopts this version, as at any other start
     if ROOT in disk_actions.names(actions, DiskAction.KEPT):
         return definition_of(operation, instance, **overrides)
-    return definition_from(operation, instance, snapshot_of(operation.leased, instance), **overrides)
+    restored = _with_restored_hardware(operation, instance, actions)
+    return definition_from(operation, restored, snapshot_of(operation.leased, instance), **overrides)
+
+
+def _with_restored_hardware(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> InstanceView:
+    snapshot_uuid = EvacuationParams.of(operation.leased.params).snapshot
+    return restored_hardware.after_evacuation(operation.db, instance, actions, snapshot_uuid)
 
 
 @operation_call("evacuate.mark_receiving", OperationKind.EVACUATE)
@@ -210,6 +217,8 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     ids = _ids_afterwards(operation, instance, actions)
     if ids != instance.disk_ids:
         changes.append(InstanceChange(uuid=instance.uuid, disk_ids=ids))
+    if patch := restored_hardware.request_patch(instance, _with_restored_hardware(operation, instance, actions)):
+        changes.append(InstanceChange(uuid=instance.uuid, request_patch=patch))
     put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
     changes += [
         Ending(put_back.uuid, "the evacuation has finished", overtakes=True, optional=True) for put_back in put_backs

@@ -6,8 +6,11 @@ from typing import Any
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.snapshots import saved_guests
+from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
+from fleet.model import disk_actions
+from fleet.model.disk_actions import DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import ROOT
 from fleet.model.present_hardware import as_restored
 from fleet.model.stored_request import without_fields
 from fleet.services.base.features import require_feature
@@ -23,6 +26,15 @@ def after_restore(db: Database, instance: InstanceView, snapshot: DiskSnapshot) 
         present_firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
     )
     return replace(instance, request=without_fields(request, {"variables_reset"}))  # the variables come back too
+
+
+def after_evacuation(
+    db: Database, instance: InstanceView, actions: DiskActions, snapshot_uuid: str | None
+) -> InstanceView:
+    if snapshot_uuid is None or ROOT not in disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT):
+        return instance
+    snapshot = disk_snapshots.get(db, snapshot_uuid)
+    return instance if snapshot is None else after_restore(db, instance, snapshot)
 
 
 def changes(before: InstanceView, after: InstanceView) -> dict[str, Any]:
