@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from collections.abc import Collection
 from pathlib import PurePosixPath
 from typing import Final
 from urllib.parse import unquote
@@ -10,7 +11,7 @@ from fleet.cli.disk_import.file_names import folded
 from fleet.cli.guest_import import description, packed
 from fleet.cli.guest_import.ova import MEMBERS_MAX, Archive
 from fleet.cli.guest_import.own_folder import Package, quoted
-from fleet.cli.guest_import.source_guest import BadGuest, Digest, Span, Unavailable
+from fleet.cli.guest_import.source_guest import BadGuest, Digest, DiskData, DiskFile, PackedFile, Span, Unavailable
 
 # SHA256(web.ovf)= 1f…, with the spaces of any tool; OpenSSL 3 writes SHA2-256.
 _TAGGED: Final = re.compile(r"[\w-]{3,12} ?\((?P<name>.{1,1024})\) {0,9}= {0,9}(?P<value>[0-9a-fA-F]{32,128})")
@@ -18,11 +19,14 @@ _AS_SHA256SUM: Final = re.compile(r"(?P<value>[0-9a-fA-F]{32,128}) [ *](?P<name>
 _ALGORITHM_BY_DIGITS: Final = {32: "md5", 40: "sha1", 56: "sha224", 64: "sha256", 96: "sha384", 128: "sha512"}
 
 
-def read_digests(package: Package, description_name: str) -> list[Digest]:
-    """A line for a missing file is skipped: a missing disk is reported anyway, and people delete ISO files."""
+def read_digests(package: Package, description_name: str) -> list[Digest] | None:
+    """None: it has no manifest.
+
+    A line for a missing file is skipped: a missing disk is reported anyway, and people delete ISO files.
+    """
     name = _manifest_name(package, description_name)
     if name is None:
-        return []
+        return None
     manifest = package.find(name)
     if isinstance(manifest, Unavailable):
         raise BadGuest(f"its manifest cannot be checked: {manifest.problem}")
@@ -47,6 +51,14 @@ def read_digests(package: Package, description_name: str) -> list[Digest]:
         if digests.setdefault((spans, algorithm), digest).value != digest.value:
             raise BadGuest(f"{quoted(name)} has two different digests of {quoted(digest.name)}")
     return list(digests.values())
+
+
+def omits(digests: Collection[Digest], data: DiskData) -> bool:
+    """A chunk counts as listed if its whole file is."""
+    listed = {span for digest in digests for span in digest.spans}
+    if isinstance(data, DiskFile):
+        return data.path not in {span.path for span in listed}
+    return isinstance(data, PackedFile) and not listed.issuperset(data.spans)
 
 
 def verify(digest: Digest) -> None:

@@ -101,6 +101,8 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
         warnings.append(WINDOWS_CARD_WARNING if hardware["os"] == GuestOs.WINDOWS else CARD_NAME_WARNING)
     if guest.has_tpm:
         warnings.append(TPM_WARNING)
+    unchecked = [key for key in guest.unchecked_disks if key not in choices.skipped_disks]
+    warnings += [f"its manifest has no digest of {key}, so damage to that disk can go unnoticed" for key in unchecked]
 
     problems = [*_disk_problems(disks), *mapped.problems]
     if "clock" not in hardware and (guest.clock == "localtime" or hardware["os"] == GuestOs.WINDOWS):

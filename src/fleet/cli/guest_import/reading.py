@@ -120,10 +120,16 @@ def _read_xml(text: str, span: Span, path: Path) -> SourceGuest:
 def _with_digests(guest: SourceGuest, package: Package, name: str, own_span: Span) -> SourceGuest:
     """The description's digest is checked at once. The others take as long as reading the disks."""
     digests = manifest.read_digests(package, name)
+    if digests is None:
+        return guest
     for digest in digests:
         if digest.spans == (own_span,):
             manifest.verify(digest)
-    return replace(guest, digests=tuple(digest for digest in digests if digest.spans != (own_span,)))
+    return replace(
+        guest,
+        digests=tuple(digest for digest in digests if digest.spans != (own_span,)),
+        unchecked_disks=tuple(disk.key for disk in guest.disks if manifest.omits(digests, disk.data)),
+    )
 
 
 def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> SourceGuest:
@@ -159,6 +165,7 @@ def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> Sour
             for digest in guest.digests
             if digest.spans[0] not in unread_spans and digest.spans[0].path not in unread_paths
         ),
+        unchecked_disks=tuple(key for key in guest.unchecked_disks if key not in disk_files),
     )
 
 

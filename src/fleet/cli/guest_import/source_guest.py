@@ -114,3 +114,4 @@ class SourceGuest:
     dropped: tuple[str, ...] = ()  # each a phrase, such as "usb0: a USB device of the host"
     signs_of_running: tuple[str, ...] = ()  # each a clause, such as "web.vmx.lck lies beside it"
     digests: tuple[Digest, ...] = ()  # of the disks' files; the reader has checked that of the description
+    unchecked_disks: tuple[str, ...] = ()  # the keys of the disks that its manifest omits

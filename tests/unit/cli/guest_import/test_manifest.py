@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.guest_import import manifest
+from fleet.cli.guest_import.plan import Choices, plan_import
 from fleet.cli.guest_import.source_guest import BadGuest
 from tests.support.guests.descriptions import OVF, archive_of, read, refusal
 
@@ -34,6 +35,26 @@ def test_changed_disk_is_noticed(tmp_path: Path, line: str) -> None:
 
     with pytest.raises(BadGuest, match="digest that its manifest lists"):
         manifest.verify(digest)
+
+
+@pytest.mark.parametrize("is_archive", [True, False])
+@pytest.mark.parametrize(
+    ("manifests", "is_omitted"), [({"web.mf": ""}, True), ({"web.mf": f"{SHA256}  web.vmdk"}, False), ({}, False)]
+)
+def test_disk_that_the_manifest_omits_gets_a_warning(
+    tmp_path: Path, manifests: dict[str, str], *, is_omitted: bool, is_archive: bool
+) -> None:
+    if is_archive:
+        guest = read(tmp_path / "web.ova", archive_of({"web.ovf": OVF, "web.vmdk": DISK, **manifests}))
+    else:
+        (tmp_path / "web.vmdk").write_bytes(DISK)
+        for name, text in manifests.items():
+            (tmp_path / name).write_text(text)
+        guest = read(tmp_path / "web.ovf", OVF)
+
+    plan = plan_import(guest, Choices(name="web", is_admin=True), [])
+
+    assert any("no digest of disk1" in warning for warning in plan.warnings) is is_omitted
 
 
 def test_description_is_checked_at_once(tmp_path: Path) -> None:
