@@ -61,7 +61,9 @@ class InterfaceAnswer(ResponseModel):
 
 
 class DataDiskAnswer(ResponseModel):
-    name: str = Field(description="The guest finds it at `/dev/disk/by-id/virtio-NAME`")
+    name: str = Field(
+        description="The guest finds it at `/dev/disk/by-id/virtio-NAME`, or on SATA as `ata-QEMU_HARDDISK_NAME`"
+    )
     size_gb: int
     pool: str
     snapshot: bool = Field(description="False: snapshots leave it out")
@@ -163,6 +165,7 @@ class InstanceAnswer(ResponseModel):
     ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
         "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"
     )
+    sata_disks: list[str] = source("guest.sata_disks", [], "The disks that its guest has on SATA; others are virtio")
     machine: str = source("guest.machine", "", "The hypervisor's machine type; a cold move can change it")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     restart: RestartPolicy

@@ -89,6 +89,7 @@ class Instance(Record):
     pending_resize: PendingResize | None
     image: str
     cdroms: list[str] = field(default_factory=list)  # by drive; "" is an empty drive
+    sata_disks: list[str] = field(default_factory=list)
     virtual_hardware: dict[str, Any] = field(default_factory=dict)  # as in a create, with every field
     pending_hardware: dict[str, Any] = field(default_factory=dict)  # its values that await the next start
     tpm_missing: bool = False

@@ -103,6 +103,20 @@ def test_evacuation_changes_the_type(site, newer):
     assert (site.instance(newer).guest["machine"], site.count(CHANGES)) == (OLD, 1)
 
 
+def test_windows_keeps_its_type_in_a_cold_move_and_an_evacuation(site, specs):
+    cluster_config.put(site.db, "MACHINE_TYPE", NEW, by="")
+    site.context.configuration.forget()
+    uuid = running(site, virtual_hardware={"os": "windows", "clock": "utc", "firmware": "bios", "tpm": False})
+    site.stop(uuid)
+    site.work()
+    assert isinstance(migrate_instance(site.context, site.instance(uuid)), Refusal)
+
+    site.context = replace(site.context, ask=Mock(side_effect=WorkerSilent("the node is off")))
+    site.run(site.evacuate(rebuild=True))
+
+    assert ([spec.machine for spec in specs], site.count(CHANGES)) == ([NEW], 0)
+
+
 def test_ordinary_move_keeps_the_type_and_names_buffered_disks(site, specs, monkeypatch):
     monkeypatch.setattr(SimulatedHypervisor, "receive", lambda *_, **__: ["root", "unknown"])
 

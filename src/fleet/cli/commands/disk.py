@@ -33,7 +33,10 @@ DiskName = Annotated[str, Argument(help="The disk's name")]
 def list_disks(cli: CliContext, instance: InstanceName) -> None:
     """List the disks of an instance, the root disk first."""
     found = cli.api.instances.get(resolve_instance(cli, instance))
-    rows: list[dict[str, Any]] = [{**disk.raw, "device": _device(disk.name)} for disk in found.data_disks]
+    rows: list[dict[str, Any]] = [
+        {**disk.raw, "device": _device(disk.name, is_on_sata=disk.name in found.sata_disks)}
+        for disk in found.data_disks
+    ]
     if found.disk_gb:
         pool = found.pool or DEFAULT_POOL  # compat(0.3.0): its API names none
         rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": pool, "snapshot": True, "device": None})
@@ -164,8 +167,9 @@ def _data_disk(instance: "Instance", name: str) -> "DataDisk":
     return disks[name]
 
 
-def _device(name: str) -> str:
-    return f"/dev/disk/by-id/virtio-{name}"
+def _device(name: str, *, is_on_sata: bool = False) -> str:
+    prefix = "ata-QEMU_HARDDISK_" if is_on_sata else "virtio-"
+    return f"/dev/disk/by-id/{prefix}{name}"
 
 
 def _follow(cli: CliContext, instance: str, change: "DiskChange", waiting: WaitOptions) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 import { DISK } from "./types.js";
 
-export const devicePath = (name) => `/dev/disk/by-id/virtio-${name}`;
+export const devicePath = (name, isOnSata) => `/dev/disk/by-id/${isOnSata ? "ata-QEMU_HARDDISK_" : "virtio-"}${name}`;
 
 function parseSwitch(text) {
   if (/^(yes|true|on)$/i.test(text)) return true;

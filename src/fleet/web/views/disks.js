@@ -16,7 +16,7 @@ export function instanceDisks(instance) {
     Size: (disk) => amount(disk.size_gb, "disk_gb"),
     Pool: (disk) => disk.pool,
     Snapshots: (disk) => (disk.snapshot ? "included" : "left out"),
-    "In the guest": ({ name }) => copyable(devicePath(name)),
+    "In the guest": ({ name }) => copyable(devicePath(name, instance.sata_disks?.includes(name))),
     Actions: disks.some((disk) => actions(disk).length) && ((disk) => el("div.row", actions(disk))),
   });
   const move = instance.disk_move;

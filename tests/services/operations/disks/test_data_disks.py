@@ -49,6 +49,18 @@ def test_changes_of_different_disks_queue_and_a_delete_takes_all_disks(site):
     assert site.files("small") == set()
 
 
+def test_disk_on_sata_leaves_only_a_stopped_guest(site):
+    fleet_setup.execute(site.db, """UPDATE instances SET guest = '{"sata_disks": ["root", "data"]}'""")
+    assert site.call("GET", "", 200)["sata_disks"] == ["root", "data"]
+
+    assert "stop the guest first" in site.call("DELETE", "/disks/data", 409)["detail"]
+    site.call("POST", "/stop")
+    finish_operations(site.db, site.worker, site.uuid)
+    site.call("DELETE", "/disks/data")
+
+    site.ends_with(ARCHIVE)
+
+
 def test_repeated_request_gets_its_first_operation(site):
     added = site.call("POST", "/disks", key="add", **asdict(LOGS))
     assert site.call("POST", "/disks", **asdict(LOGS)) == added
