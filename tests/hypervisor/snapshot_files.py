@@ -11,6 +11,7 @@ from fleet.disk_stream.sums import SumsWriter
 from fleet.hypervisor.contract import DiskSource, Hypervisor
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.xml.disks import alias_of
 from fleet.model.disks import ROOT
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.progress import never
@@ -72,6 +73,7 @@ def write_as_guest(driver: LibvirtHypervisor, uuid: str, *commands: str) -> None
     """Run commands of qemu-io on the disk of a running guest, on the path that its own requests take."""
     libvirt, qemu = import_libvirt()
     domain = libvirt.open(driver.uri).lookupByUUIDString(uuid)
+    device = alias_of(ROOT) if alias_of(ROOT) in domain.XMLDesc() else "/machine/peripheral/virtio-disk0/virtio-backend"
     for command in (*commands, "flush"):
-        line = f'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend "{command}"'
+        line = f'qemu-io -d {device} "{command}"'
         assert not qemu.qemuMonitorCommand(domain, line, qemu.VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP)

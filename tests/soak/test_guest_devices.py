@@ -51,6 +51,8 @@ def nodes(hosts, tmp_path):
         driver = open_driver(host.uri, folder, migration_uri=host.uri, bulk=marked_pool(folder / "bulk"))
         made.append(Node(host, driver, folder))
     yield made
+    for log in tmp_path.glob("*/guests/*/console.log"):
+        print(log.read_text(errors="replace"))  # pytest shows it after a failure
     for host in hosts:
         remove_domains(import_libvirt()[0].open(host.uri))
 
@@ -72,7 +74,7 @@ def with_hardware(spec, **hardware):
 
 
 def log_in(node, key, uuid=UUID, name="web"):
-    return SshGuest(lambda: {"name": name, "uuid": uuid, "ports": node.driver.guest(uuid).ports}, key)
+    return SshGuest(lambda: {"name": name, "uuid": uuid, "ports": node.driver.guest(uuid).ports}, key, multiplexed=True)
 
 
 def write(guest, disk, text):

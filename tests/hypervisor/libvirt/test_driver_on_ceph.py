@@ -89,6 +89,28 @@ def mark_variables(folder, mark):
         file.write(mark)
 
 
+def test_guest_on_sata_is_forked_restored_and_migrated(drivers, ceph):
+    here, there = drivers
+    spec = replace(GUEST, boot=put_disk_image(here), request={"virtual_hardware": {"disk_bus": "sata"}})
+    here.create(spec)
+    snapshot = take_snapshot(here, UUID)
+    write_as_guest(here, UUID, WRITE)
+    here.copy_disk(UUID, replace(spec, uuid=TWIN), no_progress, never)
+    assert root_of(ceph, here, TWIN) == WRITTEN
+
+    here.stop(UUID, force=True)
+    restored = replace(spec, own_disk=True)
+    here.install_disk(restored, snapshot, no_progress, never, replaces=True)
+    assert root_of(ceph, here) == IMAGE_CONTENT
+    here.start(UUID)
+    there.receive(restored, shared_pools=SHARED)
+    here.migrate(MigrationSpec(UUID, there.abilities().landing, shared_pools=SHARED))
+    there.release_hold(UUID)
+
+    write_as_guest(there, UUID, WRITE)
+    assert (root_of(ceph, there), there.guest(UUID).sata_disks) == (WRITTEN, (ROOT,))
+
+
 def test_nothing_opens_or_deletes_a_disk_that_another_host_has_open(drivers, ceph, tmp_path):
     here, there = drivers
     spec = replace(GUEST, boot=put_disk_image(here))

@@ -85,6 +85,29 @@ def test_guest_boots_on_its_new_network_with_the_mtu_of_the_bridge(
         assert not driver.change_networks(UUID, replace(both, revision=3)), "it runs"
 
 
+def test_new_card_has_the_model_of_the_others_and_starts_on_a_bridge_with_a_small_mtu(
+    host_packages, hosts_folder, monkeypatch
+):
+    required(IPTABLES)
+    libvirt = load_binding(host_packages)
+    node = hosts_folder / "node"
+    with system_libvirt(host_packages, hosts_folder) as (process, uri):
+        in_network_of(process.pid, lambda: shell(BRIDGE))
+        devices = node / f"/proc/{process.pid}/root/sys/class/net"
+        monkeypatch.setattr("fleet.hypervisor.libvirt.network.mtu.DEVICES", devices)
+        driver = open_driver(uri, node, networks="user=user,prod=bridge:br0")
+        request = {"virtual_hardware": {"nic_model": "vmxnet3", "disk_bus": "sata"}}
+        driver.create(replace(EMPTY, cpus=2, interfaces=interfaces_of(UUID, {}), request=request, starts=False))
+
+        assert driver.change_networks(UUID, record(1, user={"slot": 0}, prod=PROD))
+        driver.start(UUID)
+
+        live = ET.fromstring(libvirt.open(uri).lookupByUUIDString(UUID).XMLDesc())
+        assert [model.get("type") for model in live.iterfind("devices/interface/model")] == ["vmxnet3"] * 2
+        assert live.find("devices/controller[@model='pcie-to-pci-bridge']") is None
+        assert (devices / live.find("devices/interface/target").get("dev") / "mtu").read_text() == "1450\n"
+
+
 def test_evacuated_guest_boots_with_a_new_seed_in_place_of_the_one_on_its_storage(host_packages, hosts_folder):
     def spec_with(dns):
         request = record(1, prod=PROD | {"automatic": PROD["automatic"] | {"dns": [dns]}}).request

@@ -133,9 +133,11 @@ def test_guest_of_version_5_gets_no_offer_of_an_address_that_would_not_pass(host
         binding.delete()
 
 
-def test_filter_follows_the_record_while_the_guest_runs_and_across_a_start(host, monkeypatch):
+@pytest.mark.parametrize("card", ["virtio", "e1000e"])
+def test_filter_follows_the_record_while_the_guest_runs_and_across_a_start(host, monkeypatch, card):
     def request_with(**settings):
-        return {"networks": ["lan"], "interfaces": {"lan": {"automatic": {"addresses": [f"{OWN}/24"]}, **settings}}}
+        lan = {"automatic": {"addresses": [f"{OWN}/24"]}, **settings}
+        return {"networks": ["lan"], "interfaces": {"lan": lan}, "virtual_hardware": {"nic_model": card}}
 
     def allowed():
         rules = in_network_of(pid, lambda: shell("ebtables -t nat -L")).split()
