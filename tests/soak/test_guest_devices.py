@@ -58,8 +58,8 @@ def nodes(hosts, tmp_path):
 
 
 @pytest.fixture
-def key(tmp_path):
-    return new_key(tmp_path)
+def key(hosts_folder):
+    return new_key(hosts_folder)  # its path is short enough for the socket of SSH
 
 
 @pytest.fixture

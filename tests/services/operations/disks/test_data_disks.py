@@ -50,7 +50,7 @@ def test_changes_of_different_disks_queue_and_a_delete_takes_all_disks(site):
 
 
 def test_disk_on_sata_leaves_only_a_stopped_guest(site):
-    fleet_setup.execute(site.db, """UPDATE instances SET guest = '{"sata_disks": ["root", "data"]}'""")
+    fleet_setup.execute(site.db, "UPDATE instances SET guest = :guest", guest='{"sata_disks": ["root", "data"]}')
     assert site.call("GET", "", 200)["sata_disks"] == ["root", "data"]
 
     assert "stop the guest first" in site.call("DELETE", "/disks/data", 409)["detail"]

@@ -31,7 +31,7 @@ def test_evacuation_keeps_the_board_and_the_bus_of_each_disk(site, monkeypatch, 
     monkeypatch.setattr(SimulatedHypervisor, "create", note)
     monkeypatch.setattr(SimulatedHypervisor, "guest", lambda *_: reported)
     disks = [{"name": name, "size_gb": 1} for name in ("first", "added")]
-    running(site, data_disks=disks, virtual_hardware={"disk_bus": "sata"})
+    running(site, "n1", data_disks=disks, virtual_hardware={"disk_bus": "sata"})
     site.context = replace(site.context, ask=Mock(side_effect=WorkerSilent("the node is off")))
 
     site.run(site.evacuate(rebuild=True))
