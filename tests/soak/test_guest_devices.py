@@ -21,6 +21,7 @@ from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from fleet.model.units import GIB
 from tests.hypervisor import libvirt_rig
+from tests.hypervisor.conftest import TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import marked_pool, open_driver, put_firmware, put_tiny, remove_domains
 from tests.hypervisor.snapshot_files import take_snapshot
@@ -173,7 +174,7 @@ def test_running_guest_keeps_its_sata_disks(nodes, key, plain, card):
     assert sorted(map(int, guest.run("cat /sys/block/sd?/size").split())) == [GIB // 512, 2 * GIB // 512]
 
 
-def test_fork_restore_and_rescue_have_the_data_of_sata_disks(nodes, key, plain, tiny_image):
+def test_fork_restore_and_rescue_have_the_data_of_sata_disks(nodes, key, plain, host_packages):
     node = nodes[0]
     driver = node.driver
     spec = with_hardware(replace(plain, data_disks=(LOGS,)), **APPLIANCE)
@@ -197,7 +198,7 @@ def test_fork_restore_and_rescue_have_the_data_of_sata_disks(nodes, key, plain, 
     assert guest.run("cat /sys/class/dmi/id/product_uuid /sys/class/dmi/id/product_serial") == f"{UUID}\n{SERIAL}"
     driver.stop(UUID)
 
-    only_virtio = put_tiny(tiny_image, node.folder)
+    only_virtio = put_tiny(TinyImage(host_packages / "vmlinuz", host_packages / "initramfs"), node.folder)
     driver.rescue(replace(spec, boot=only_virtio, data_disks=()), no_progress, never)
     guest.connect()
     names = "ls /dev/disk/by-id"

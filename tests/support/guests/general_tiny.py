@@ -19,7 +19,7 @@ from tests.user_shell import download_environment
 # `insmod` waits for the probes, so the disks are there when the controller's driver, which comes last, has loaded.
 MODULES = (*tiny.MODULES, "virtio_console", "e1000e", "vmxnet3", "sd_mod", "sr_mod", "ahci")
 START_AGENT = "qemu-ga --daemonize --statedir /run --pidfile /run/agent.pid --path /dev/vport*"
-SHUTDOWN = b'#!/bin/sh\n[ "$1" = -r ] && exec reboot\nexec poweroff\n'
+SHUTDOWN = b'#!/bin/sh\ncase " $* " in *" -r "*) exec reboot ;; esac\nexec poweroff\n'
 
 
 def general_tiny(host_packages: Path) -> TinyImage:
