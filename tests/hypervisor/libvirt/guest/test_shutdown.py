@@ -1,4 +1,4 @@
-"""The order of agent and button. `soak/test_guest_devices.py` has a real agent."""
+"""The order of agent and button."""
 
 import json
 from collections import Counter
