@@ -222,7 +222,17 @@ def test_off_site_copy(site, vault, tmp_path, monkeypatch):
     site.trial.fleet("snapshot delete off-site")
     wait_until(lambda: not folder.exists(), seconds=SECONDS_MAX, what="the end of the snapshot's files")
 
-    site.trial.fleet(f"ctl offsite fetch off-site {config}")
+    def is_fetched() -> bool:
+        """For about two minutes after a delete, the store refuses to take the same files again."""
+        try:
+            site.trial.fleet(f"ctl offsite fetch off-site {config}")
+        except AssertionError as refusal:
+            if "being removed" not in str(refusal):
+                raise
+            return False
+        return True
+
+    wait_until(is_fetched, seconds=SECONDS_MAX, what="the fetch", poll_seconds=10)
 
     site.create("heir", f"--snapshot off-site --node {other_node(vault)}")
     with site.deleting("heir"):
