@@ -57,7 +57,8 @@ def test_record_has_every_field_of_the_answer(record, answer):
 @pytest.mark.parametrize(
     ("arguments", "body", "positional"),
     [
-        (InstanceFields, InstanceRequest, {"name", "interfaces", "identity"}),  # only fleet sets the last two
+        # Only fleet sets the last three.
+        (InstanceFields, InstanceRequest, {"name", "interfaces", "identity", "variables_reset"}),
         (InstanceChanges, InstanceUpdate, set()),
         (NodeFields, NodeBody, {"name"}),
         (DrainOptions, nodes.DrainBody, set()),
