@@ -96,7 +96,8 @@ if [ -d /sys/firmware/efi ]; then
     mkfs.vfat ${{disk}}2
     mkdir -p /mnt/boot/efi
     mount ${{disk}}2 /mnt/boot/efi
-    chroot /mnt grub-install --target=x86_64-efi --uefi-secure-boot
+    # In any other folder, the signed GRUB prefers the settings of an inserted disc.
+    chroot /mnt grub-install --target=x86_64-efi --uefi-secure-boot --bootloader-id=debian
     umount /mnt/boot/efi
 else
     chroot /mnt grub-install --target=i386-pc $disk
