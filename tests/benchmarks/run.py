@@ -43,6 +43,7 @@ from tests.benchmarks import (
     idle_ceph,
     idle_fleet,
     idle_node,
+    imports,
     increments,
     keep_room,
     migrations,
@@ -86,6 +87,7 @@ NAMES = (
     "screen",
     "snapshots",
     "increments",
+    "import",
     "disk-move",
     "migration",
     "ceph-guests",
@@ -168,6 +170,8 @@ class Bench:
             self._snapshots()
         if "increments" in self._only:
             self._measure(partial(increments.measure, self._data_mb, self._pace[0]))
+        if "import" in self._only:
+            self._measure(partial(imports.import_of_ova, self._pace[0]))
         if "disk-move" in self._only:
             self._measure(partial(disk_moves.disk_move, self._pace[0]))
         if "migration" in self._only:

@@ -103,19 +103,13 @@ def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[F
 
 
 def guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
-    """Start a guest whose data compresses to about half, as that of a system's disk does. Return its disk."""
+    """Start a guest with so much data, and return its disk."""
     body = {"name": name, "image": "boot-sector", "cpus": 1, "memory_mb": 64, "disk_gb": DISK_GB}
     made = node.caller.request("POST", "/instances", body)
     node.finish(made)
     seconds_of(node, f"/instances/{name}/stop", {"force": True})
     data = node.host.state / "data.raw"
-    draw = random.Random(size_mb)
-    sixteen_letters = bytes(ord("a") + byte % 16 for byte in range(256))
-    with data.open("wb") as file:
-        for _ in range(size_mb):
-            file.write(draw.randbytes(MIB).translate(sixteen_letters))
-        file.seek(0)
-        file.write(BOOT_SECTOR)
+    write_data(data, size_mb)
     disk = node.host.state / "instances" / str(made["uuid"]) / "disk.qcow2"
     fill = ["qemu-img", "convert", "-n", "-t", "writeback", "-f", "raw", "-O", "qcow2"]
     node.host.run([*fill, data, disk], timeout=WORK_SECONDS_MAX)
@@ -124,10 +118,31 @@ def guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
     return disk
 
 
+def write_data(data: Path, size_mb: int) -> None:
+    """Write a raw disk whose data compresses to about half, as that of a system's disk does."""
+    draw = random.Random(size_mb)
+    sixteen_letters = bytes(ord("a") + byte % 16 for byte in range(256))
+    with data.open("wb") as file:
+        for _ in range(size_mb):
+            file.write(draw.randbytes(MIB).translate(sixteen_letters))
+        file.seek(0)
+        file.write(BOOT_SECTOR)
+
+
 def _convert_and_upload(node: LibvirtNode, disk: Path) -> float:
     """The guest is halted, so its disk can be read beside it."""
     copy = node.host.state / "floor.qcow2"
-    uploaded = node.host.state / "uploaded.qcow2"
+    started = time.monotonic()
+    convert = ["qemu-img", "convert", "-U", "-f", "qcow2", *COMPRESSED_QCOW2]
+    node.host.run([*convert, disk, copy], timeout=WORK_SECONDS_MAX)
+    seconds = time.monotonic() - started + upload_seconds(copy)
+    copy.unlink()
+    return seconds
+
+
+def upload_seconds(source: Path) -> float:
+    """Send a file to a plain HTTP server, which writes it into the same folder."""
+    uploaded = source.with_name("uploaded")
 
     class Receiver(BaseHTTPRequestHandler):
         def do_PUT(self) -> None:
@@ -141,15 +156,12 @@ def _convert_and_upload(node: LibvirtNode, disk: Path) -> float:
     with HTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
         started = time.monotonic()
-        convert = ["qemu-img", "convert", "-U", "-f", "qcow2", *COMPRESSED_QCOW2]
-        node.host.run([*convert, disk, copy], timeout=WORK_SECONDS_MAX)
         client = http.client.HTTPConnection("127.0.0.1", server.server_port, timeout=WORK_SECONDS_MAX, blocksize=MIB)
-        with copy.open("rb") as file:
-            client.request("PUT", "/", file, {"Content-Length": str(copy.stat().st_size)})
+        with source.open("rb") as file:
+            client.request("PUT", "/", file, {"Content-Length": str(source.stat().st_size)})
         assert client.getresponse().status == 204
         seconds = time.monotonic() - started
         client.close()
-    copy.unlink()
     uploaded.unlink()
     return seconds
 
