@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.hypervisor.conftest import host_packages, hosts_folder
+from tests.hypervisor.conftest import host_packages, hosts_folder, qemu_img
 from tests.support.programs.trial import running_trial
 
-__all__ = ["host_packages", "hosts_folder"]
+__all__ = ["host_packages", "hosts_folder", "qemu_img"]
 
 
 @pytest.fixture
