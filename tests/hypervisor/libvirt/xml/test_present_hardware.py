@@ -8,6 +8,7 @@ import pytest
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.present_hardware import as_fact
 from fleet.storage.volume import Volume
 from tests.hypervisor.single_guest import EMPTY
@@ -41,3 +42,28 @@ def test_card_that_fleet_does_not_offer_is_not_reported():
 
     assert as_fact(domain.present_hardware) == {"tablet": True}
     assert domain.features == read_definition(xml_of({})).domain.features
+
+
+@pytest.mark.parametrize(
+    ("part", "edited"),
+    [
+        ("</devices>", "<input type='tablet' bus='usb'/></devices>"),
+        ("</devices>", "<interface type='user'><model type='e1000e'/></interface></devices>"),
+        ('dev="vda" bus="virtio"', 'dev="sda" bus="sata"'),
+        ("</features>", "<hyperv><relaxed state='on'/></hyperv></features>"),
+        ("</os>", "<loader secure='yes'>/code</loader><nvram>/variables</nvram></os>"),
+        ("</os>", "</os><clock offset='timezone' timezone='Asia/Tokyo'/>"),
+        ("</os>", "</os><sysinfo type='smbios'><system><entry name='serial'>1</entry></system></sysinfo>"),
+    ],
+)
+def test_edit_of_an_operator_is_not_reported(part, edited):
+    xml = xml_of({})
+    assert part in xml
+
+    assert read_definition(xml.replace(part, edited)).domain.present_hardware == {}
+
+
+def test_own_secure_boot_is_reported():
+    files = replace(FILES, uefi=UefiFiles(Path("/code"), Path("/variables"), is_secure=True))
+
+    assert read_definition(domain_xml(EMPTY, HOST, files, ())).domain.present_hardware == {"firmware": "secure"}

@@ -12,13 +12,13 @@ EDITED = '<domain><devices><tpm model="tpm-crb"><backend type="emulator" version
 def test_own_tpm_is_reported_and_can_be_removed():
     xml = with_tpm(PLAIN, wanted=True)
 
-    assert present_hardware_in(ET.fromstring(xml), {}) == {"tpm": True}
+    assert present_hardware_in(ET.fromstring(xml)) == {"tpm": True}
     assert with_tpm(xml, wanted=False) == PLAIN
 
 
 def test_tpm_of_an_operator_stays_and_is_not_reported():
     assert with_tpm(EDITED, wanted=False) == EDITED
-    assert present_hardware_in(ET.fromstring(EDITED), {}) == {}
+    assert present_hardware_in(ET.fromstring(EDITED)) == {}
 
 
 def test_tpm_of_an_operator_becomes_the_wanted_one():

@@ -122,8 +122,8 @@ def prepare_boot(
 
 
 def next_firmware(spec: DomainSpec, present: GuestFirmware) -> GuestFirmware:
-    """A record that names no firmware leaves the choice between BIOS and UEFI to the disk."""
-    return spec.virtual_hardware.firmware or GuestFirmware(present.of_disk)
+    """A record that names no firmware keeps that of the definition, which an operator may have edited."""
+    return spec.virtual_hardware.firmware or present
 
 
 def _end_secure_boot(folder: Path, host: Host, descriptors: Sequence[Path], *, was_secure: bool) -> None:

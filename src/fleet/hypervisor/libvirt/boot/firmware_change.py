@@ -23,7 +23,7 @@ from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
-from fleet.hypervisor.libvirt.xml.firmware import firmware_in, put_firmware
+from fleet.hypervisor.libvirt.xml.firmware import firmware_in, has_own_secure_boot, put_firmware
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
 from fleet.model.guest_devices import GuestFirmware
@@ -45,8 +45,8 @@ class FirmwareChange:
         def has_it(domain: Any) -> bool:
             if self.link.definition(domain).domain.adopted:
                 return True
-            present = firmware_in(ET.fromstring(domain.XMLDesc(0)))  # noqa: S314 - libvirt wrote it
-            return present is firmware.next_firmware(spec, present) and not spec.variables_reset
+            definition = ET.fromstring(domain.XMLDesc(0))  # noqa: S314 - libvirt wrote it
+            return _has_firmware(definition, spec) and not spec.variables_reset
 
         if self.link.on_domain(spec.uuid, has_it) is not False:  # most starts end here
             return True
@@ -65,7 +65,7 @@ class FirmwareChange:
     def require_keys(self, domain: Any) -> None:
         """Call this before the guest's own system gets a process. Saved memory has booted already."""
         xml = domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)
-        is_secure = firmware_in(ET.fromstring(xml)) is GuestFirmware.SECURE  # noqa: S314 - libvirt wrote it
+        is_secure = has_own_secure_boot(ET.fromstring(xml))  # noqa: S314 - libvirt wrote it
         if not is_secure or domain.hasManagedSaveImage():
             return
         stored = read_definition(xml)
@@ -89,11 +89,18 @@ class FirmwareChange:
             saved_variables.load(root)
         uefi = firmware.prepare_boot(root.folder, spec, self.link.host(domain.connect()), self.descriptors, present)
         saved_variables.save(root)
-        if wanted is not present:
+        if not _has_firmware(stored, spec):
             put_firmware(stored, uefi)
             domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
             self.link.changed(spec.uuid)
         return True
+
+
+def _has_firmware(definition: ET.Element, spec: DomainSpec) -> bool:
+    if spec.virtual_hardware.firmware is GuestFirmware.SECURE:
+        return has_own_secure_boot(definition)
+    present = firmware_in(definition)
+    return present is firmware.next_firmware(spec, present)
 
 
 def _has_memory(domain: Any) -> bool:

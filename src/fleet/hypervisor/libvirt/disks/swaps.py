@@ -13,7 +13,7 @@ from fleet.hypervisor.libvirt.xml.board import renew_generation_id
 from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata, move_to_sata
 from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
-from fleet.hypervisor.libvirt.xml.firmware import put_smm
+from fleet.hypervisor.libvirt.xml.firmware import mark_own_firmware, put_smm
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.storage.guests import GuestStorage
@@ -138,6 +138,7 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]
         kept_parts = [part for part in system if part.tag in _KEPT_IN_OS]
         system[:] = [*kept_parts, *(part for part in wanted_system if part.tag not in _KEPT_IN_OS)]
         put_smm(kept)
+        mark_own_firmware(kept)
         metadata_of(kept).update({name: metadata_of(wanted)[name] for name in ("image_sha256", "own_disk")})
 
     for disk in disks:

@@ -27,7 +27,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.display import add_display
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
-from fleet.hypervisor.libvirt.xml.firmware import UefiFiles, add_uefi, put_smm
+from fleet.hypervisor.libvirt.xml.firmware import UefiFiles, add_uefi, mark_own_firmware, put_smm
 from fleet.hypervisor.libvirt.xml.guest_devices import put_guest_devices
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.libvirt.xml.interfaces import (
@@ -158,6 +158,7 @@ def domain_xml(
         put_newest_board(domain, host)
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
     put_smm(domain)
+    mark_own_firmware(domain)
     put_address_bits(domain, host)
     put_limits(domain)
     add_ports(devices, kind.get("machine", ""))
@@ -309,7 +310,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in metadata,
         has_uefi=bool(_nvram(domain)),
-        present_hardware=present_hardware_in(domain, request) if metadata and "adopted" not in metadata else {},
+        present_hardware=present_hardware_in(domain) if metadata and "adopted" not in metadata else {},
         had_tpm=TPM_MARK in metadata,
         seed_version=seed_version_in(metadata),
         has_new_machine_id=NEW_MACHINE_ID in metadata,

@@ -2,11 +2,14 @@
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, remove
+from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.model.driver_errors import refused
 from fleet.model.guest_devices import GuestFirmware
+
+_SECURE_MARK: Final = "secure_boot"  # in the metadata
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +23,19 @@ def firmware_in(domain: ET.Element) -> GuestFirmware:
     if domain.find("os/loader[@secure='yes']") is not None:
         return GuestFirmware.SECURE
     return GuestFirmware.BIOS if domain.find("os/nvram") is None else GuestFirmware.UEFI
+
+
+def has_own_secure_boot(domain: ET.Element) -> bool:
+    """False if an operator has added it with `virsh edit`, perhaps with variables that the worker cannot read."""
+    return _SECURE_MARK in metadata_of(domain) and firmware_in(domain) is GuestFirmware.SECURE
+
+
+def mark_own_firmware(domain: ET.Element) -> None:
+    """For a stored definition whose firmware fleet has just written."""
+    metadata = metadata_of(domain)
+    metadata.pop(_SECURE_MARK, None)
+    if firmware_in(domain) is GuestFirmware.SECURE:
+        metadata[_SECURE_MARK] = "yes"
 
 
 def add_uefi(system: ET.Element, uefi: UefiFiles) -> None:
@@ -42,6 +58,7 @@ def put_firmware(domain: ET.Element, uefi: UefiFiles | None) -> None:
     if uefi is not None:
         add_uefi(system, uefi)
     put_smm(domain)
+    mark_own_firmware(domain)
 
 
 def with_code(xml: str, code: str, secure_code: str) -> str:

@@ -3,40 +3,26 @@
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata
-from fleet.hypervisor.libvirt.xml.disks import element_of
+from fleet.hypervisor.libvirt.xml.elements import metadata_of
+from fleet.hypervisor.libvirt.xml.firmware import has_own_secure_boot
+from fleet.hypervisor.libvirt.xml.guest_devices import applied_devices
 from fleet.hypervisor.libvirt.xml.tpm import has_tpm
-from fleet.hypervisor.libvirt.xml.virtual_hardware import drive_in
-from fleet.model.disks import ROOT
-from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
-from fleet.model.stored_request import StoredRequest
+from fleet.hypervisor.libvirt.xml.virtual_hardware import cold_devices_in
+from fleet.model.guest_devices import GuestFirmware, GuestOs
 
 
-def present_hardware_in(domain: ET.Element, request: StoredRequest) -> dict[str, Any]:
-    """`request` gives the bus of a guest without a disk, and the card of a guest without a network."""
-    recorded = request.get("virtual_hardware", {})
-    root = element_of(domain, ROOT)
-    cards = [model.get("type") for model in domain.iterfind("devices/interface/model")]
-    clock = domain.find("clock[@offset='timezone']")
-    present: dict[str, Any] = {}
-    if domain.find("features/hyperv") is not None:
-        present["os"] = GuestOs.WINDOWS.value
-    if is_on_sata(root) or (root is None and recorded.get("disk_bus") == DiskBus.SATA):
-        present["disk_bus"] = DiskBus.SATA.value
-    card = cards[0] if cards else recorded.get("nic_model")
-    if card not in {None, NicModel.VIRTIO}:
-        present["nic_model"] = card
-    if domain.find("os/loader[@secure='yes']") is not None:
+def present_hardware_in(domain: ET.Element) -> dict[str, Any]:
+    """Leave out what an operator has added. No update removes that, so it would stay pending and block a rollback."""
+    present = dict(applied_devices(metadata_of(domain)).stored())
+    if present.get("os") == GuestOs.OTHER:  # its domain equals that of Linux
+        del present["os"]
+    if has_own_secure_boot(domain):
         present["firmware"] = GuestFirmware.SECURE.value
     if has_tpm(domain):
         present["tpm"] = True
-    if clock is not None:
-        present["clock"] = clock.get("timezone", "")
-    serial = domain.findtext("sysinfo[@type='smbios']/system/entry[@name='serial']")
-    if serial:
-        present["serial"] = serial
-    if domain.find("devices/input[@type='tablet']") is not None:
+    cold_devices = cold_devices_in(domain)
+    if cold_devices.tablet:
         present["tablet"] = True
-    if drive_in(domain, 1) is not None:
+    if cold_devices.drives:
         present["drives"] = True
     return present
