@@ -105,6 +105,10 @@ def test_guest_that_its_agent_reboots_gets_no_button(guest):
     assert ask_at(guest, requests.ask_to_reboot, 100) == ["reboot"]
 
 
+def test_slow_reboot_gets_no_button_while_the_agent_is_still_connected(guest):
+    assert ask_at(guest, new_requests().ask_to_reboot, 0, PATIENCE_SECONDS_MAX + 1) == ["reboot"]
+
+
 def test_agent_that_connects_after_a_press_powers_off_for_libvirts_reset(guest):
     requests = new_requests()
     guest.agent = "is absent"

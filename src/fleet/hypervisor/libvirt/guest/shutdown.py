@@ -3,7 +3,8 @@
 | the agent                                   | fleet                                                    |
 |---------------------------------------------|----------------------------------------------------------|
 | is not connected, hangs, or refuses         | presses the button at once                               |
-| takes the command                           | waits `patience_seconds`, and then presses the button    |
+| takes the command to stop                   | waits `patience_seconds`, and then presses the button    |
+| takes the command to reboot                 | presses no button from then on                           |
 | is connected ASK_AGAIN_SECONDS later        | asks it again                                            |
 
 libvirt's own call for the agent blocks for up to a minute while the guest shuts down, and a few guests would take all
@@ -54,7 +55,7 @@ class ShutdownRequests:
         power_events = self.link.power_events[domain.UUIDString()]
         if self._leaves_it_to_agent(domain, "powerdown" if self._has_pressed else "reboot"):
             return
-        is_under_way = self._taken_at > float("-inf") and not has_connected_agent(domain)
+        is_under_way = self._taken_at > float("-inf")
         if not is_under_way and self.link.power_events[domain.UUIDString()] == power_events:
             domain.reboot(self.link.qemu_flags(self.link.libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
             self._has_pressed = True
