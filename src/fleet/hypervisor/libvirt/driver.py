@@ -465,12 +465,13 @@ class LibvirtHypervisor(Hypervisor):
         for volumes in by_pool.values():
             volumes.require_writable()  # first, so that a refused delete leaves the guest as it is
         former = self._link.on_domain(uuid, self._link.definition)
+        removes_tpm = former is None or former.has_tpm or former.domain.had_tpm
         if keep_disks and former is not None:
-            self._keep_tpm(former.domain)
+            removes_tpm = self._copy_tpm(former.domain)
         self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
         with suppress(OSError):  # only fleet's own guests have a seed; the TPM of an adopted guest stays with its disks
-            if not keep_disks or is_present(self._storage.home(uuid).seed):
+            if removes_tpm and (not keep_disks or is_present(self._storage.home(uuid).seed)):
                 self._tpm.remove_rest(uuid)
         self._link.changed(uuid)
         if not keep_disks:
@@ -487,10 +488,14 @@ class LibvirtHypervisor(Hypervisor):
         saved_variables.drop_local_folders(self._storage, uuid)
         self._confinement.follow()
 
-    def _keep_tpm(self, guest: Domain) -> None:
-        """On shared storage, the copy may be that of the node which has taken the guest over."""
-        if guest.had_tpm and guest.pool in self.pools.names and not self.pools.is_shared(guest.pool):
-            self._variables.copy_own(guest.uuid)
+    def _copy_tpm(self, guest: Domain) -> bool:
+        """Return whether a copy can replace the working state.
+
+        On shared storage, the copy may be that of the node which has taken the guest over.
+        """
+        if not guest.had_tpm or guest.pool not in self.pools.names:
+            return False
+        return self.pools.is_shared(guest.pool) or self._variables.copy_own(guest.uuid)
 
     def provide_tpm(self, spec: DomainSpec, *, replaces_missing: bool = False) -> None:
         self._access.catch_up(spec.uuid)

@@ -291,6 +291,36 @@ def test_failing_copy_is_reported_until_it_works(rig, uris, host_packages, monke
     assert not conditions(rig)
 
 
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_delete_that_keeps_the_disks_removes_the_state_only_after_a_copy(
+    rig, uris, host_packages, monkeypatch, is_copied
+):
+    def time_out(*_arguments):
+        raise TimeoutError
+
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    if not is_copied:
+        monkeypatch.setattr(guest.driver._variables._limit, "run", time_out)
+
+    guest.driver.delete(guest.uuid, keep_disks=True)
+
+    assert (guest.working_state() is None) is is_copied
+    assert secret_of(guest.working_state() or (guest.volumes.folder / TPM_STATE).read_bytes()) == SECRET
+
+
+def test_delete_of_a_guest_without_a_tpm_asks_for_no_state(rig, uris, host_packages, monkeypatch):
+    on_folders(rig, uris, host_packages)
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64"))
+    guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
+    asked = []
+    monkeypatch.setattr(guest.driver._tpm, "remove_rest", asked.append)
+
+    guest.driver.delete(guest.uuid)
+
+    assert asked == []
+
+
 def write_mark(guest, mark):
     """The end of the firmware's spare area, which it needs only when the variable store is full."""
     with (guest.volumes.folder / VARIABLES).open("r+b") as file:

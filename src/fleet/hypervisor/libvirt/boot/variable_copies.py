@@ -57,14 +57,15 @@ class VariableCopies:
         """False: the pool may still lack a change. This blocks for as long as a storage hangs."""
         return self._copy(uuid, must_run=True)
 
-    def copy_own(self, uuid: str) -> None:
-        """For a guest that the ledger has on this node."""
+    def copy_own(self, uuid: str) -> bool:
+        """For a guest that the ledger has on this node. Return whether a copy has run to its end."""
         definition = self._link.on_domain(uuid, self._link.definition)
         if definition is None or not self._has_state(definition):
-            return
+            return False
         if definition.domain.had_tpm or not self._is_in_root_pool(definition):
             with suppress(TimeoutError):  # it goes on in the background
-                self._limit.run(partial(self._copy, uuid, must_run=False))
+                return self._limit.run(partial(self._copy, uuid, must_run=False))
+        return False
 
     def await_last_copy(self, uuid: str) -> None:
         """For a delete, once the domain is gone: a copy that ends later would become a leftover."""
