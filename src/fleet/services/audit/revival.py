@@ -234,7 +234,8 @@ def _snapshot_for(ctx: Context, instance: InstanceView, order: Order) -> DiskSna
         return ancestor.snapshot if ancestor else None
     chosen = catalogue.source_for(ctx.database, order.snapshot, instance.namespace)
     catalogue.require_good(chosen)
-    require_fit(ctx, chosen, instance, disks=[disk.name for disk in instance.disks])
+    names = [disk.name for disk in instance.disks]
+    require_fit(ctx, chosen, instance, names, with_any_firmware=chosen.instance_uuid == instance.uuid)
     return chosen
 
 

@@ -38,7 +38,7 @@ def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, st
         try:
             snapshot = catalogue.source_for(db, snapshot_reference, instance.namespace)
             catalogue.require_good(snapshot)
-            require_fit(ctx, snapshot, instance)
+            require_fit(ctx, snapshot, instance, with_any_firmware=snapshot.instance_uuid == instance.uuid)
         except (Conflict, NotFound) as error:
             raise type(error)(f"instance {instance_reference}: {error.detail}", **error.extra) from None
         if chosen.setdefault(instance.uuid, snapshot.uuid) != snapshot.uuid:

@@ -11,6 +11,7 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.update import InstanceUpdate
 from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.audit.revival import Order, revive_guests
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance
@@ -152,6 +153,40 @@ def test_evacuation_from_a_snapshot_brings_back_its_bus_on_a_node_that_has_it(si
 
     instance = site.instance(uuid)
     assert (instance.node, instance.virtual_hardware.disk_bus, instance.pending_hardware) == (able, "sata", {})
+
+
+def changed_since_its_snapshot(site):
+    (uuid,) = site.fill(1, virtual_hardware=SATA | {"firmware": "uefi"})
+    taken(site, uuid, "before")
+    update(site, uuid, disk_bus="virtio", firmware="bios")
+    power(site, uuid, "reboot")
+    return uuid
+
+
+def assert_has_hardware_of_snapshot(site, uuid):
+    instance = site.instance(uuid)
+    (domain,) = site.driver(instance.node).domains()
+    assert instance.virtual_hardware.stored() == domain.present_hardware == SATA | {"firmware": "uefi"}
+
+
+def test_evacuation_takes_an_own_named_snapshot_with_another_firmware(site, monkeypatch):
+    uuid = changed_since_its_snapshot(site)
+    monkeypatch.setattr(evacuate, "worker_answers", lambda ctx, node: False)
+
+    assert site.run(site.evacuate(restore=True, snapshots={uuid: "before"})).state == "done"
+
+    assert_has_hardware_of_snapshot(site, uuid)
+
+
+@pytest.mark.parametrize("snapshot", [None, "before"])
+def test_revival_brings_back_the_hardware_of_its_snapshot(site, snapshot):
+    uuid = changed_since_its_snapshot(site)
+    site.driver("n1").delete(uuid)
+
+    revive_guests(site.context, Order(uuids=[uuid], snapshot=snapshot))
+    site.work()
+
+    assert_has_hardware_of_snapshot(site, uuid)
 
 
 def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):
