@@ -8,6 +8,8 @@ import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.disks import restore
+from fleet.hypervisor.libvirt.disks.access import DiskAccess
+from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.progress import no_progress
 from fleet.storage.firmware_state import FirmwareState
@@ -71,3 +73,22 @@ def test_variables_never_become_the_state_of_a_tpm(staged, variables):
     in_pool, _ = staged(state)
 
     assert in_pool == state
+
+
+def test_no_copy_of_the_tpm_runs_while_a_crashed_restore_is_completed(monkeypatch):
+    link = Mock(call=lambda call, *arguments, **options: call(None), find=lambda connection, uuid: None)
+    storage = Mock(node="n1")
+    tpm = GuestTpm(link, storage, Mock())
+    attempts = []
+
+    def try_copy(intent):
+        with ThreadPoolExecutor() as other_thread:
+            attempts.append(other_thread.submit(tpm.lock("guest").acquire, blocking=False).result())
+
+    swap = Mock(replace_parts=try_copy)
+    swap.would_lose_data.return_value = False
+    monkeypatch.setattr(GuestSwaps, "unfinished", lambda self, pools: [swap])
+
+    DiskAccess(link, storage, tpm).finish_restore("guest", [DEFAULT_POOL])
+
+    assert attempts == [False]

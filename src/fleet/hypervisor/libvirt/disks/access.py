@@ -43,7 +43,7 @@ class DiskAccess:
             pools = definition.domain.pools
         swaps = GuestSwaps(self.link, self.storage, uuid)
         for swap in swaps.unfinished(pools):
-            swaps.settle(swap)
+            swaps.settle(swap, self.tpm.lock(uuid))
 
     def catch_up(self, uuid: str) -> None:
         """`finish_restore`, for work that also reads the UEFI variables or boots the guest."""
@@ -63,7 +63,7 @@ class DiskAccess:
         swaps = GuestSwaps(self.link, self.storage, uuid)
         with logged_errors(_log, "restore.not_finished", instance_id=uuid), suppress(StorageOffline):
             for swap in filter(swaps.is_own, swaps.unfinished()):
-                swaps.settle(swap)
+                swaps.settle(swap, self.tpm.lock(uuid))
 
     def change(self, uuid: str, change: Callable[[Any], T]) -> T | None:
         """None: there is no such domain. The lane keeps out the other calls that rewrite or copy the metadata."""

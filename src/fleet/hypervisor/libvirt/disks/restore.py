@@ -113,7 +113,7 @@ class DiskInstall:
         superseded = []
         for swap in self._swaps.unfinished(disk.pool for disk in self._disks):
             try:
-                self._swaps.settle(swap)
+                self._swaps.settle(swap, self.tpm.lock(self.spec.uuid))
             except HypervisorError as error:
                 if error.fault is not Fault.UNFINISHED or not self._covers(swap):
                     raise

@@ -1,7 +1,7 @@
 """Beginning the swap of a guest's disks, and completing one, whoever began it. `restore.py` has the steps."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -51,9 +51,14 @@ class GuestSwaps:
     def is_own(self, swap: DiskSwap) -> bool:
         return swap.name.startswith(self._own_prefix)
 
-    def settle(self, swap: DiskSwap) -> None:
+    def settle(self, swap: DiskSwap, tpm_lock: AbstractContextManager[Any]) -> None:
         """Complete a committed swap, and remove any other. The lane waits for a call that is still at work on it."""
-        self.link.call(partial(self._settle, swap=swap), DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+
+        def settle(connection: Any) -> None:
+            with tpm_lock:  # a copy of the TPM would bring the former state back from the pool, or into it
+                self._settle(connection, swap)
+
+        self.link.call(settle, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
 
     def give_up(self, name: str) -> None:
         """Remove a swap from all its pools; REFUSED if it can still be completed."""
