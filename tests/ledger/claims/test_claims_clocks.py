@@ -384,7 +384,9 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
 
 def test_only_clock_sql_uses_calendar_or_time_zone() -> None:
     against_host_zone = {"seed_dates.py", "time_zones.py"}  # they name it only to keep it out
-    sources = [path for path in SOURCES.rglob("*.py") if path.name not in against_host_zone]
+    of_guests = {"guest_import", "guest_devices.py"}  # `localtime` is a setting of a guest's clock there
+    left_out = against_host_zone | of_guests
+    sources = [path for path in SOURCES.rglob("*.py") if left_out.isdisjoint(path.parts)]
     found = found_in(sources, ZONED)
 
     assert {line.split(":")[0] for line in found} == {"ledger/db/statements.py"}, found

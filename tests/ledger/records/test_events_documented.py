@@ -108,6 +108,7 @@ from tests.support.rigs.chains import flip_a_bit
 from tests.support.services.disc_setup import record_disc_events
 from tests.support.services.placement_setup import ROOM, context, create, created, node, overtaken
 from tests.support.services.rescue_setup import record_rescue_events
+from tests.support.services.takeover_setup import Site as AdoptedGuest
 from tests.support.services.update_setup import update
 
 AWAY = DatabaseUnavailable("the ledger's database did not answer")
@@ -532,8 +533,21 @@ def equipped(db: Database, folder: Path) -> None:
         finish_operations(db, worker, uuid)
 
 
+def variables_renewed(db: Database, ctx: Context, folder: Path) -> None:
+    worker = worker_of(ctx, lambda _node: SimulatedHypervisor(folder / "with-uefi.json"))
+    fleet_setup.register(db, "with-uefi", backend="simulated")
+    fleet_setup.publish(db, "with-uefi", cpus=8, cpu_max_per_instance=8)
+    ctx.views.refresh()
+    uuid = created(ctx, placement={"node": "with-uefi"}, virtual_hardware={"firmware": "uefi"}).uuid
+    finish_operations(db, worker, uuid)
+    update(ctx, uuid, reset_variables=True)
+    change_power(ctx, uuid, None, OperationKind.REBOOT)
+    finish_operations(db, worker, uuid)
+
+
 def attached(db: Database) -> None:
-    ctx = replace(context(db), open_console=lambda *_: Mock(join=lambda _group: 1), ask=lambda *_: {})
+    only_channel = Mock(join=lambda _group: 1, count=lambda _group: 0)
+    ctx = replace(context(db), open_console=lambda *_: only_channel, ask=lambda *_: {})
     made = created(ctx)
     node_registry.report_worker(db, made.node, {"version": "libvirt 9.0", "features": [Feature.ATTACH, Feature.SCREEN]})
     instance = replace(instances.get(db, made.uuid), state=InstanceState.RUNNING)
@@ -754,6 +768,8 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: record_disc_events(db, ctx, tmp_path),
         lambda: unrelieved(db, ctx),
         lambda: left_over(db, tmp_path),
+        lambda: variables_renewed(db, ctx, tmp_path),
+        lambda: AdoptedGuest(db, tmp_path).replaced(),
     ]
     for part in parts:
         part()
