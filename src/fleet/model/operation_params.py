@@ -1,4 +1,4 @@
-"""The `params` of each kind of operation. A create, a sleep and the end of a rescue have none.
+"""The `params` of each kind of operation. A sleep and the end of a rescue have none.
 
 The change of a data disk has its own module, `disk_change.py`.
 """
@@ -13,6 +13,11 @@ from fleet.model.disk_move import DiskMove
 from fleet.model.disks import Disk, disks_from_json
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.stored_form import ALWAYS, StoredForm, converted
+
+
+@dataclass(frozen=True, kw_only=True)
+class CreateParams(StoredForm):
+    stopped: bool = False  # repeats the request, so that the node's result needs no read of the instance
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -23,6 +23,7 @@ from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.operation_params import CreateParams
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
@@ -174,8 +175,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, after_error: bool
     operation.require_charge()
     uuid = operation.instance_uuid
     before = {InstanceState.CREATING, InstanceState.ERROR}
-    instance = operation.instance()
-    state = InstanceState.STOPPED if instance and instance.request.get("stopped") else InstanceState.RUNNING
+    state = InstanceState.STOPPED if CreateParams.of(operation.leased.params).stopped else InstanceState.RUNNING
     created = InstanceChange(uuid=uuid, states=before, to_state=state, guest=facts_of(guest))
     created = with_missing_tpm(created, guest)
     event = operation.event("instance created", attempts=operation.leased.attempts)

@@ -25,6 +25,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.new_hardware import with_virtual_hardware
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.operation_params import CreateParams
 from fleet.model.request import (
     NOT_FOR_PLACEMENT,
     InstanceRequest,
@@ -119,7 +120,10 @@ class Creation:
     def operation(self, on: Candidate) -> NewOperation | None:
         if self.instance.request.external:
             return None
-        return NewOperation(self.operation_id, OperationKind.CREATE, self.uuid, self.instance.namespace, on.node_id)
+        params = CreateParams(stopped=self.instance.request.stopped).stored() or None
+        return NewOperation(
+            self.operation_id, OperationKind.CREATE, self.uuid, self.instance.namespace, on.node_id, params=params
+        )
 
     def events(self, on: Candidate, **payload: Any) -> tuple[Event, ...]:
         request = self.instance.request
