@@ -98,4 +98,5 @@ def test_installation_from_an_iso(page, client, tmp_path):
     page.activate("Update")
     page.wait_for("!$('main').textContent.includes('a tablet')")
     assert client.instances.get(box).virtual_hardware["tablet"] is False
+    page.activate("Close")
     page.sees("disk bus sata, no tablet")
