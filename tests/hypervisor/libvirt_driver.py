@@ -14,8 +14,6 @@ from typing import Any
 
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
-from fleet.hypervisor.libvirt.boot.tpm_folder import TpmFolder
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
@@ -66,14 +64,18 @@ def open_driver(
         images=images,
         migration_uri=migration_uri,
         firmware_descriptors=(folder / "firmware",),
-        tpm_files=_tpm_files_of(uri),
+        **_tpm_options(uri),
     )
 
 
-def _tpm_files_of(uri: str) -> TpmFiles | None:
+def _tpm_options(uri: str) -> dict[str, Any]:
     """A worker inside an embedded host finds the folder by its environment, which this process lacks."""
     state, socket, _ = uri.partition("/session?socket=")[2].partition("/run/libvirt/")
-    return TpmFiles(TpmFolder(Path(state, "etc/libvirt/qemu/swtpm"))) if socket else None
+    if not socket:
+        return {}
+    from fleet.hypervisor.libvirt.boot import tpm_files, tpm_folder
+
+    return {"tpm_files": tpm_files.TpmFiles(tpm_folder.TpmFolder(Path(state, "etc/libvirt/qemu/swtpm")))}
 
 
 def marked_pool(folder: Path, storage: str = "") -> PoolLocation:

@@ -232,7 +232,8 @@ def test_saved_memory_is_discarded_after_a_boot_on_a_dead_destination(site: Outa
     (start,), driver = operations.unfinished(site.db, uuid), Mock(wraps=site.driver("n1"))
     site.carry_out(start.uuid, hypervisor_of=lambda _node: driver)
 
-    assert driver.mock_calls[:3] == [call.stop(uuid, force=True), call.assign(ANY), call.start(uuid, ANY)]
+    cold_start = [call.assign(ANY), call.put_virtual_hardware(ANY), call.start(uuid, ANY)]
+    assert driver.mock_calls[:4] == [call.stop(uuid, force=True), *cold_start]
     assert ledger_state(site, uuid) == ("running", "n1", 1)
 
 

@@ -65,9 +65,11 @@ def test_larger_disk_is_advised_only_if_the_snapshot_fits_otherwise(site: Outage
     with pytest.raises(Conflict, match="cannot grow on its node now; a new instance from it would be refused too"):
         restore_instance(site.context, uuid, None, "large")
 
+    (other,) = site.fill(1)  # the snapshot's own instance would get its firmware back
+    stop(site, other)
     execute(site.db, "UPDATE disk_snapshots SET firmware = 'uefi'")
     with pytest.raises(Conflict, match="another architecture, firmware or kernel"):
-        restore_instance(site.context, uuid, None, "large")
+        restore_instance(site.context, other, None, "large")
 
 
 def test_open_restore_holds_its_snapshot_and_ends_the_sleep(site: Outage) -> None:
