@@ -86,6 +86,16 @@ def running_originals(db: Database, successor: str | None = None) -> list[Runnin
     return [RunningOriginal(**row) for row in RUNNING_ORIGINALS.all(db, successor=successor)]
 
 
+def why_held_off(db: Database, instance: InstanceView) -> str | None:
+    """Return why a successor must not boot."""
+    if "identity" not in instance.request:
+        return None
+    for original in running_originals(db, instance.uuid):
+        problem = "the adopted guest that this instance has replaced is running"
+        return f"{problem}; stop it first: `fleet instance stop {original.full_name} --wait`"
+    return None
+
+
 def require_ready(source: Source, takeover: Takeover) -> InstanceView:
     """Return the adopted instance, or raise why a copy of its disks must not replace it."""
     queue = operations.unfinished(source, takeover.uuid)

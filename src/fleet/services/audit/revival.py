@@ -212,7 +212,7 @@ def _require_gone(db: Database, instance: InstanceView, census: Census) -> None:
             raise Busy(f"node {silent.name} has not said whether it has the guest; check its worker")
     if instance.state is InstanceState.LOST and operations.charged_node(db, instance.uuid) is not None:
         raise Busy("its node has only just returned")
-    objection = second_copies.objection_to_boot(db, instance)
+    objection = second_copies.objection_to_boot(db, instance, starts=has_run_last(instance))
     if objection is not None:
         raise Conflict(objection.reason) if objection.is_final else Busy(objection.reason)
 

@@ -245,12 +245,8 @@ def _replaced(situation: Situation, _accepts: Accepts) -> FleetError | None:
 
 
 def _original_runs(situation: Situation, _accepts: Accepts) -> FleetError | None:
-    if "identity" not in situation.instance.request:
-        return None
-    for original in takeovers.running_originals(situation.db, situation.instance.uuid):
-        problem = "the adopted guest that this instance has replaced is running"
-        return Conflict(f"{problem}; stop it first: `fleet instance stop {original.full_name} --wait`")
-    return None
+    problem = takeovers.why_held_off(situation.db, situation.instance)
+    return None if problem is None else Conflict(problem)
 
 
 def _passthrough_in_use(situation: Situation, accepts: Accepts) -> FleetError | None:

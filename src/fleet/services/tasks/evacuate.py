@@ -39,6 +39,7 @@ from fleet.services.base.features import has_feature
 from fleet.services.disk_snapshots import reading
 from fleet.services.inventory import nodes
 from fleet.services.operations.boot import second_copies
+from fleet.services.operations.moves.evacuate import is_started_again
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.operations.node.node_queries import worker_answers
 from fleet.services.operations.snapshots import restored_hardware
@@ -283,7 +284,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     unblocked = sole_writer.why_pending(ctx.database, node.name, used_pools) if task.id else None
     if task.id and (unsafe := unblocked or live_node.why_unproven(ctx.database, task, instance)):
         return replace(move, state=MoveState.WAITING, why=unsafe)
-    if task.id and (objection := second_copies.objection_to_boot(ctx.database, instance)):
+    starts = is_started_again(instance, instance.lost_from)
+    objection = second_copies.objection_to_boot(ctx.database, instance, starts=starts) if task.id else None
+    if objection is not None:
         return replace(move, state=MoveState.WAITING, why=objection.reason)
     able = receivers(source, peers.values(), way, shared_pools)
     able = _able_to_restore(ctx, able, instance, verdict.disk_actions, details)

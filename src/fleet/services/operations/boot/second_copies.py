@@ -5,6 +5,7 @@
 | a node has a rival                         | fails                              | fails                           |
 | the guest was deleted and recreated        | fails                              | fails                           |
 | an import has replaced the adopted guest   | fails                              | fails                           |
+| the adopted guest that it replaces runs    | fails; an evacuation waits         | fails                           |
 | another node has not answered              | waits                              | fails                           |
 | the reconciler has not seen the load yet   | waits                              | fails                           |
 
@@ -37,11 +38,15 @@ class Objection(NamedTuple):
     is_final: bool  # only the admin can end it
 
 
-def objection_to_boot(db: Database, instance: InstanceView) -> Objection | None:
+def objection_to_boot(db: Database, instance: InstanceView, *, starts: bool = True) -> Objection | None:
+    """Without `starts`, the guest only gets a domain."""
     if loading.read(db).was_loaded:
         return Objection(NOT_ASKED, is_final=False)
     if replaced := takeovers.why_replaced(db, instance):
         return Objection(replaced, is_final=True)
+    held_off = takeovers.why_held_off(db, instance) if starts else None
+    if held_off:
+        return Objection(held_off, is_final=True)
     lacks_guest = instance.state in {InstanceState.LOST, InstanceState.ERROR}
     if lacks_guest and (successor := identities.successor(db, instance.uuid)):
         problem = f"the guest was recreated as instance {successor}, and must not run twice"

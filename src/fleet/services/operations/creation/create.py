@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger import takeovers
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
@@ -104,7 +105,7 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     operation.scope.require(instance.node_id)
     is_cancelled = operation.leased.cancel_requested_at is not None
     if operation.leased.is_late_create and not is_cancelled:
-        objection = second_copies.objection_to_boot(db, instance)
+        objection = second_copies.objection_to_boot(db, instance, starts=False)
         if objection is not None and not objection.is_final:  # the worker's safeguard refuses a rival, and follows it
             return second_copies.wait(operation, objection.reason)
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}
@@ -112,9 +113,10 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     # A definition with a problem makes the worker check for a domain, and then give up.
     starts = not instance.request.get("stopped")
     definition = definition_from(operation, instance, instance.request.get("snapshot"), starts=starts)
-    closed = joining.why_closed(operation.ctx, instance)
-    if closed is not None:
-        definition = Definition(None, closed)
+    held_off = takeovers.why_held_off(db, instance) if starts else None
+    problem = held_off or joining.why_closed(operation.ctx, instance)
+    if problem is not None:
+        definition = Definition(None, problem)
     return CreateJob(
         definition=Definition(None, CANCELLED) if is_cancelled else definition,
         pinned=instance.is_on_pin,

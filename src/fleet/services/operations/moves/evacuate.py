@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger import takeovers
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
@@ -53,6 +54,7 @@ from fleet.services.operations.power import end_rescue
 from fleet.services.operations.snapshots import restored_hardware
 
 CLEAN_UP_SECONDS: Final = 2.0
+ORIGINAL_SECONDS: Final = 5.0
 _ROOT_ACTIONS: Final[dict[str, DiskAction]] = {
     EvacuationMethod.RESTART: DiskAction.KEPT,
     EvacuationMethod.RESTORE: DiskAction.RESTORED,
@@ -105,12 +107,16 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     if reservation is None or instance is None or instance.state is not InstanceState.LOST:
         return operation.end(OperationState.FAILED, "its move has ended; evacuate the node again")
     interruption = operation.interruption()
-    objection = None if interruption else second_copies.objection_to_boot(operation.db, instance)
+    objection = None if interruption else second_copies.objection_to_boot(operation.db, instance, starts=False)
     if objection is not None:
         if objection.is_final:  # what its earlier attempts have left may be the guest's disks
             aborted = abort_move(reservation, objection.reason, Leftovers.UNTOUCHED)
             return operation.end(OperationState.FAILED, objection.reason, aborted, is_replay=True)
         return second_copies.wait(operation, objection.reason)
+    may_boot = not interruption and is_started_again(instance, instance.lost_from)
+    held_off = takeovers.why_held_off(operation.db, instance) if may_boot else None
+    if held_off:  # an abort would leave behind a domain that an earlier attempt has started
+        return operation.wait(held_off, ORIGINAL_SECONDS)
     may_wait = leased.step != CREATING_STEP and not interruption
     if may_wait and clean.is_in_the_way(operation.db, reservation):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)

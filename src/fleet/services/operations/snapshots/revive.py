@@ -63,7 +63,7 @@ def begin(operation: HeldOperation) -> RevivalJob | WorkResult:
     if leased.attempts > leased.attempts_max:
         problem = f"{leased.attempts_max} attempts ended without an answer"
         return RevivalJob(Definition(None, problem), problem)
-    objection = second_copies.objection_to_boot(operation.db, instance)
+    objection = second_copies.objection_to_boot(operation.db, instance, starts=params.starts)
     if objection is not None:
         if objection.is_final:
             return operation.end(OperationState.FAILED, objection.reason)
