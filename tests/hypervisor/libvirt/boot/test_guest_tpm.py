@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.boot.saved_variables import tpm_in_pool
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import images
@@ -203,6 +204,52 @@ def test_evacuation_takes_the_copy_and_not_the_state_of_an_earlier_stay(rig, uri
     rig.revive("n1", storage="nfs")
     assert secret_of((guest.volumes.folder / TPM_STATE).read_bytes()) == b"on the new node"
     assert guest.working_state("n1") is None
+
+
+def run_elsewhere(guest, secret):
+    """n2 runs the guest and changes its TPM, but n1 keeps the domain and the ledger does not learn of it."""
+    libvirt = import_libvirt()[0]
+    source = libvirt.open(guest.driver.uri)
+    xml = source.lookupByUUIDString(guest.uuid).XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
+    destination = guest.rig.driver("n2")
+    libvirt.open(destination.uri).defineXML(xml)
+    destination.tpm_files.write(guest.uuid, with_secret(guest.working_state(), secret))
+    destination.save_variables(guest.uuid)
+    libvirt.open(destination.uri).lookupByUUIDString(guest.uuid).undefineFlags(libvirt.VIR_DOMAIN_UNDEFINE_KEEP_NVRAM)
+
+
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_returning_source_neither_copies_nor_boots_its_older_state(rig, uris, host_packages, is_copied):
+    on_folders(rig, uris, host_packages, "nfs")
+    guest = Guest.create(rig)
+    if is_copied:
+        watch(rig, guest.uuid)
+    run_elsewhere(guest, LATER)
+
+    watch(rig, guest.uuid)
+    assert secret_of(tpm_in_pool(guest.volumes)) == LATER
+
+    guest.start()
+    guest.stop()
+    assert guest.secret() == LATER
+
+
+def test_own_changes_outrank_the_shared_copy_after_a_failed_copy_and_a_return(rig, uris, host_packages, monkeypatch):
+    def fail(*_arguments):
+        raise HypervisorError(Fault.REFUSED, "the pool is full")
+
+    on_folders(rig, uris, host_packages, "nfs")
+    guest = Guest.create(rig)
+    with monkeypatch.context() as patch:
+        patch.setattr("fleet.hypervisor.libvirt.boot.guest_tpm.write_tpm_copy", fail)
+        watch(rig, guest.uuid)
+    guest.move("n2")
+    assert guest.secret() == SECRET
+
+    guest.plant(LATER)
+    guest.move("n1")
+    guest.start()
+    assert guest.secret() == LATER
 
 
 def test_guest_whose_state_went_with_its_node_starts_only_on_request(rig, uris, host_packages):
@@ -402,3 +449,14 @@ def test_pool_without_files_has_both_parts_in_one_copy(rig, ceph_uris, ceph):
     saved = FirmwareState.unpack(guest.volumes.saved_variables())
     assert secret_of(saved.tpm) == SECRET
     assert b"first mark" in saved.variables
+
+    guest.switch(tpm=True)
+    guest.move("n1")
+    guest.plant(b"never copied")
+    rig.driver("n2").pools["vms"].volumes(guest.uuid).save_variables(
+        replace(saved, tpm=with_secret(saved.tpm, LATER)).packed()
+    )
+    watch(rig, guest.uuid)
+    assert secret_of(tpm_in_pool(guest.volumes)) == LATER
+    guest.start()
+    assert guest.secret() == LATER

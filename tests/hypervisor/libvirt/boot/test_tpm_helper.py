@@ -281,3 +281,15 @@ def test_missing_helper_or_folder_is_no_missing_state(host):
     with pytest.raises(HypervisorError) as failure:
         host.files.read(UUID)
     assert failure.value.transient
+
+
+def test_note_lasts_as_long_as_the_state(host):
+    host.with_state(b"state")
+
+    with acting_as(WORKER.pw_uid):
+        host.files.write_note(UUID, b"note")
+        host.files.write(UUID, b"other state")
+        assert host.files.read_note(UUID) == b"note"
+
+        host.files.remove(UUID)
+        assert host.files.read_note(UUID) == b""

@@ -1,7 +1,8 @@
 """Keeps the state of a guest's TPM (ADR 78).
 
 swtpm writes the *working state*, in libvirt's local folder. A *copy* lies beside the UEFI variables, and goes wherever
-they go. A working state always outranks the copy, so whatever makes it stale removes it first.
+they go. A working state outranks the copy, so whatever makes it stale removes it first. Only a later run on another
+node cannot do that; `shared_tpm_copy.py` notices it.
 
 libvirt silently makes a TPM for a domain without a working state. So no process gets the device without `install`.
 
@@ -9,6 +10,7 @@ libvirt silently makes a TPM for a domain without a working state. So no process
 |---------------------------------------------|------------------------------------|-----------------------------|
 | the first TPM; `--new-tpm`                  | is written from the copy           | is made                     |
 | a start; a new domain                       | likewise, if it is missing         | stays                       |
+| any use after a run on another node         | likewise                           | stays                       |
 | a change (`variable_copies.py`)             | stays                              | is written                  |
 | a snapshot, a fork, a move of the root disk | stays                              | likewise, and is then taken |
 | a restore                                   | is removed before the swap         | is swapped with the disks   |
@@ -31,6 +33,7 @@ from uuid import uuid4
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.boot import saved_variables
+from fleet.hypervisor.libvirt.boot.shared_tpm_copy import SharedTpmCopy
 from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
 from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
@@ -57,6 +60,7 @@ class GuestTpm:
         self.files = files
         self._link = link
         self._storage = storage
+        self._shared_copy = SharedTpmCopy(storage, files)
         self._troubles: dict[str, TpmTrouble] = {}  # by uuid, like the locks
         self._locks: dict[str, threading.RLock] = {}  # an older copy must not overtake a newer one
 
@@ -110,16 +114,35 @@ class GuestTpm:
     def install(self, uuid: str, root: GuestVolumes) -> bool:
         """Give a guest without a process a working state. False: it has no state."""
         with self.lock(uuid):
-            if self._working_state(uuid) is None:
+            self.take_newer_copy(uuid, root)
+            state = self._working_state(uuid)
+            if state is None:
                 saved_variables.load_missing(root)
-                copy = read_tpm_copy(root.folder)
-                if copy is None:
+                state = read_tpm_copy(root.folder)
+                if state is None:
                     self._troubles[uuid] = TpmTrouble.MISSING
                     return False
-                self._await_swtpm(partial(self.files.write, uuid, copy))
+                self._await_swtpm(partial(self.files.write, uuid, state))
+            self._shared_copy.announce(uuid, root, state)
             if self._troubles.get(uuid) is TpmTrouble.MISSING:
                 del self._troubles[uuid]
             return True
+
+    def take_newer_copy(self, uuid: str, root: GuestVolumes) -> None:
+        """For a guest without a process: follow what it has done on another node, with its UEFI variables."""
+        with self.lock(uuid):
+            newer = self._shared_copy.newer_state(uuid, root)
+            if newer is not None:
+                self._await_swtpm(partial(self.files.write, uuid, newer))
+                saved_variables.load(root)
+                self._shared_copy.announce(uuid, root, newer)
+
+    def would_undo_newer_copy(self, uuid: str, root: GuestVolumes) -> bool:
+        """Whether `copy` would replace what another node has written. For an idle guest, this asks no RBD pool."""
+        with self.lock(uuid):
+            if saved_variables.is_saved(root) and self._working_state(uuid) == read_tpm_copy(root.folder):
+                return False
+            return self._shared_copy.newer_state(uuid, root) is not None
 
     def copy(self, uuid: str, root: GuestVolumes) -> None:
         """Bring the copy in the folder up to date. Only for a guest that belongs on this node."""
@@ -128,6 +151,7 @@ class GuestTpm:
             if state is None:
                 saved_variables.load_missing(root)
             else:
+                self._shared_copy.announce(uuid, root, state)
                 write_tpm_copy(root.folder, state)
 
     def copy_of(self, guest: Domain) -> bytes | None:
@@ -176,6 +200,7 @@ class GuestTpm:
     def give_way(self, uuid: str, root: GuestVolumes) -> None:
         """Let the copy count from now on, because a restore is about to replace it."""
         with self.lock(uuid):
+            self.take_newer_copy(uuid, root)
             self.copy(uuid, root)
             saved_variables.save(root)
             self.remove(uuid)

@@ -22,7 +22,7 @@ from fleet.model.driver_errors import file_errors
 from fleet.storage.files import is_present
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.guests import GuestStorage
-from fleet.storage.home import TPM_STATE
+from fleet.storage.home import TPM_STATE, VARIABLES
 from fleet.storage.pool import GuestVolumes
 
 _NOTE: Final = "nvram.saved"  # has the version of the file that the pool has, so an idle node never asks the pool
@@ -51,6 +51,21 @@ def save_changes(root: GuestVolumes, file: Path | None) -> None:
             root.save_variables(content)
         if version is not None:
             note.write_text(version)
+
+
+def is_saved(root: GuestVolumes) -> bool:
+    """Whether the pool has had the present files of the folder. This does not ask the pool."""
+    if root.folder_is_in_pool:
+        return True
+    note = root.folder / _NOTE
+    with file_errors("the guest's UEFI variables cannot be read", transient=True):
+        files = [path for path in (root.folder / VARIABLES, root.folder / TPM_STATE) if is_present(path)]
+        return is_present(note) and note.read_text() == _version_of_all(files)
+
+
+def tpm_in_pool(root: GuestVolumes) -> bytes | None:
+    """Return the state that another node would find."""
+    return read_tpm_copy(root.folder) if root.folder_is_in_pool else _saved_state(root).tpm
 
 
 def load(root: GuestVolumes) -> None:

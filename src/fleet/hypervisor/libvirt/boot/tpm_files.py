@@ -58,6 +58,15 @@ class TpmFiles:
         with self._errors("written"):
             self.access.write(uuid, content)
 
+    def read_note(self, uuid: str) -> bytes:
+        with self._errors("read"):
+            return self.access.read_note(uuid)
+
+    def write_note(self, uuid: str, content: bytes) -> None:
+        """Keep a note for as long as the state stays on this node. The guest may run meanwhile."""
+        with self._errors("written"):
+            self.access.write_note(uuid, content)
+
     def remove(self, uuid: str) -> None:
         """The state may be missing. This is refused while the guest's swtpm runs."""
         with self._errors("removed"):

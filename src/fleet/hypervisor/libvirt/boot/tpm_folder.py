@@ -1,4 +1,4 @@
-"""libvirt's folder with the working state of each TPM: `UUID/tpm2/tpm2-00.permall`.
+"""libvirt's folder with the working state of each TPM: `UUID/tpm2/tpm2-00.permall`, and the worker's note about it.
 
 Root runs this code in `tpm_helper.py`, on folders that swtpm's user owns. So it needs only the standard library, takes
 no path from its caller, and follows no link. Each method raises OSError.
@@ -21,6 +21,7 @@ STATE_BYTES_MAX: Final = 1024**2  # a new state has 6 KiB, and a full one less t
 
 _STATE: Final = "tpm2-00.permall"
 _DRAFT: Final = "fleet.draft"
+_NOTE: Final = "fleet.note"  # beside `tpm2`, whose files libvirt hands to swtpm's user
 _LOCK: Final = ".lock"  # swtpm holds a POSIX lock on it
 _VOLATILE_STATE: Final = "tpm2-00.volatilestate"
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -62,16 +63,22 @@ class TpmFolder:
             raise OSError(errno.EINVAL, "the state is empty")
         require_size(len(content))
         with self._opened(uuid, create=True) as folder, _without_swtpm(folder):
-            for name in (_DRAFT, _VOLATILE_STATE):  # swtpm would resume the former TPM from its volatile state
-                with suppress(FileNotFoundError):
-                    os.unlink(name, dir_fd=folder)
-            draft = os.open(_DRAFT, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
-            with os.fdopen(draft, "wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file)
-            os.rename(_DRAFT, _STATE, src_dir_fd=folder, dst_dir_fd=folder)
-            os.fsync(folder)
+            with suppress(FileNotFoundError):  # swtpm would resume the former TPM from its volatile state
+                os.unlink(_VOLATILE_STATE, dir_fd=folder)
+            _replace(folder, _STATE, content)
+
+    def read_note(self, uuid: str) -> bytes:
+        require_uuid(uuid)
+        try:
+            with _folder(self.path) as top, _folder(uuid, top) as folder, _plain_file(folder, _NOTE, "rb") as file:
+                return file.read(STATE_BYTES_MAX)
+        except FileNotFoundError:
+            return b""
+
+    def write_note(self, uuid: str, content: bytes) -> None:
+        require_uuid(uuid)
+        with _folder(self.path) as top, _folder(uuid, top) as folder:
+            _replace(folder, _NOTE, content)
 
     def remove(self, uuid: str) -> None:
         with ExitStack() as stack:
@@ -106,6 +113,18 @@ def require_uuid(uuid: str) -> None:
 def require_size(size_bytes: int) -> None:
     if size_bytes > STATE_BYTES_MAX:
         raise OSError(errno.EFBIG, f"the state has more than {STATE_BYTES_MAX} bytes")
+
+
+def _replace(folder: int, name: str, content: bytes) -> None:
+    with suppress(FileNotFoundError):
+        os.unlink(_DRAFT, dir_fd=folder)
+    draft = os.open(_DRAFT, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
+    with os.fdopen(draft, "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file)
+    os.rename(_DRAFT, name, src_dir_fd=folder, dst_dir_fd=folder)
+    os.fsync(folder)
 
 
 @contextmanager

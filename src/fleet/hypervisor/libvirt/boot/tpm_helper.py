@@ -2,14 +2,16 @@
 
 A connection carries one request and its answer. Each is a line, and then as many bytes as its last word says.
 
-| request             | answer                                    |
-|---------------------|-------------------------------------------|
-| `check - 0`         | `0 0`: the folder is there                |
-| `version UUID 0`    | `0 SIZE`, the version; `0 0`: it has none |
-| `read UUID 0`       | `0 SIZE`, the state; `0 0`: there is none |
-| `write UUID SIZE`   | `0 0`                                     |
-| `remove UUID 0`     | `0 0`                                     |
-| any that has failed | `ERRNO SIZE`, the reason                  |
+| request                | answer                                    |
+|------------------------|-------------------------------------------|
+| `check - 0`            | `0 0`: the folder is there                |
+| `version UUID 0`       | `0 SIZE`, the version; `0 0`: it has none |
+| `read UUID 0`          | `0 SIZE`, the state; `0 0`: there is none |
+| `write UUID SIZE`      | `0 0`                                     |
+| `read-note UUID 0`     | `0 SIZE`, the note                        |
+| `write-note UUID SIZE` | `0 0`                                     |
+| `remove UUID 0`        | `0 0`                                     |
+| any that has failed    | `ERRNO SIZE`, the reason                  |
 """
 
 import argparse
@@ -59,6 +61,14 @@ class TpmHelper:
         require_uuid(uuid)
         require_size(len(content))
         self._ask(f"write {uuid}", content)
+
+    def read_note(self, uuid: str) -> bytes:
+        require_uuid(uuid)
+        return self._ask(f"read-note {uuid}")
+
+    def write_note(self, uuid: str, content: bytes) -> None:
+        require_uuid(uuid)
+        self._ask(f"write-note {uuid}", content)
 
     def remove(self, uuid: str) -> None:
         require_uuid(uuid)
@@ -117,6 +127,10 @@ def _carry_out(folder: TpmFolder, request: str, content: bytes) -> bytes:
         case ["write", uuid]:
             folder.write(uuid, content)
             _log(f"wrote the state of {uuid}")
+        case ["read-note", uuid]:
+            return folder.read_note(uuid)
+        case ["write-note", uuid]:
+            folder.write_note(uuid, content)
         case ["remove", uuid]:
             folder.remove(uuid)
         case _:

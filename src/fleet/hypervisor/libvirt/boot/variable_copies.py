@@ -9,6 +9,8 @@ A node can still have the domain of an evacuated guest, whose variables are outd
 |--------------|-----------------------------------------------|------------------------------------------------|
 | runs         | an evacuation first fences or blocks its node | by `variable_watch.py`, with no control plane  |
 | does not run | the ledger has just said so                   | after the report that its stop or pause causes |
+
+The ledger says so too while a migration is still open. So the second kind of copy yields to a newer state of the TPM.
 """
 
 import os
@@ -75,7 +77,7 @@ class VariableCopies:
 
     def _copy(self, uuid: str, *, must_run: bool) -> bool:
         def read(domain: Any) -> ParsedDomain | None:
-            if must_run and domain.state()[0] != self._link.libvirt.VIR_DOMAIN_RUNNING:
+            if must_run and not self._runs(domain):
                 return None
             return self._link.definition(domain)
 
@@ -91,8 +93,14 @@ class VariableCopies:
                 return True
             with self._tpm.reporting(definition.domain):
                 if definition.domain.had_tpm:
+                    runs = must_run or self._link.on_domain(uuid, self._runs)
+                    if not runs and self._tpm.would_undo_newer_copy(uuid, root):
+                        return True
                     self._tpm.copy(uuid, root)
                 return self._bring_into_pool(definition, root)
+
+    def _runs(self, domain: Any) -> bool:
+        return bool(domain.state()[0] == self._link.libvirt.VIR_DOMAIN_RUNNING)
 
     def _bring_into_pool(self, definition: ParsedDomain, root: GuestVolumes) -> bool:
         file = Path(definition.nvram) if definition.nvram else None

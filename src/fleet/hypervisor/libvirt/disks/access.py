@@ -51,7 +51,10 @@ class DiskAccess:
         moved_variables.follow_root(self.link, self.storage, uuid)
         definition = self.link.on_domain(uuid, self.link.definition)
         if definition is not None and definition.domain.had_tpm:
-            saved_variables.load_missing(self.storage.volumes(uuid, definition.domain.pool))
+            root = self.storage.volumes(uuid, definition.domain.pool)
+            if not self.link.on_domain(uuid, lambda domain: domain.isActive()):
+                self.tpm.take_newer_copy(uuid, root)
+            saved_variables.load_missing(root)
         if definition is not None and definition.nvram:
             root = self.storage.volumes(uuid, definition.domain.pool)
             # libvirt would make a missing file from the template, which would then replace the pool's copy.
