@@ -489,13 +489,11 @@ class LibvirtHypervisor(Hypervisor):
         self._confinement.follow()
 
     def _copy_tpm(self, guest: Domain) -> bool:
-        """Return whether a copy can replace the working state.
-
-        On shared storage, the copy may be that of the node which has taken the guest over.
-        """
+        """Return whether a copy can replace the working state."""
         if not guest.had_tpm or guest.pool not in self.pools.names:
             return False
-        return self.pools.is_shared(guest.pool) or self._variables.copy_own(guest.uuid)
+        self.stop(guest.uuid, force=True)  # it could change its TPM after the copy
+        return self._variables.copy_before_delete(guest)
 
     def provide_tpm(self, spec: DomainSpec, *, replaces_missing: bool = False) -> None:
         self._access.catch_up(spec.uuid)

@@ -338,14 +338,15 @@ def test_failing_copy_is_reported_until_it_works(rig, uris, host_packages, monke
     assert not conditions(rig)
 
 
+@pytest.mark.parametrize("storage", [None, "nfs"])
 @pytest.mark.parametrize("is_copied", [True, False])
 def test_delete_that_keeps_the_disks_removes_the_state_only_after_a_copy(
-    rig, uris, host_packages, monkeypatch, is_copied
+    rig, uris, host_packages, monkeypatch, is_copied, storage
 ):
     def time_out(*_arguments):
         raise TimeoutError
 
-    on_folders(rig, uris, host_packages)
+    on_folders(rig, uris, host_packages, storage)
     guest = Guest.create(rig)
     if not is_copied:
         monkeypatch.setattr(guest.driver._variables._limit, "run", time_out)
@@ -354,6 +355,22 @@ def test_delete_that_keeps_the_disks_removes_the_state_only_after_a_copy(
 
     assert (guest.working_state() is None) is is_copied
     assert secret_of(guest.working_state() or (guest.volumes.folder / TPM_STATE).read_bytes()) == SECRET
+
+
+@pytest.mark.parametrize("is_failed_arrival", [False, True])
+def test_delete_leaves_alone_a_copy_that_another_node_may_use(rig, uris, host_packages, is_failed_arrival):
+    on_folders(rig, uris, host_packages, "nfs")
+    guest = Guest.create(rig)
+    copy = tpm_in_pool(guest.volumes)
+    if is_failed_arrival:
+        guest.driver.tpm_files.write_note(guest.uuid, b"")
+    else:
+        rig.driver("n2").mark_folders(guest.uuid, [guest.instance.pool])
+
+    guest.driver.delete(guest.uuid, keep_disks=True)
+
+    assert tpm_in_pool(guest.volumes) == copy
+    assert guest.secret() == SECRET
 
 
 def test_delete_of_a_guest_without_a_tpm_asks_for_no_state(rig, uris, host_packages, monkeypatch):

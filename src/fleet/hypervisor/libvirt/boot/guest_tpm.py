@@ -17,6 +17,7 @@ libvirt silently makes a TPM for a domain without a working state. So no process
 | a node prepares an arrival                  | of an earlier stay is removed      | stays                       |
 | a migration                                 | travels in QEMU's stream           | is written on both nodes    |
 | a delete; the clean-up after a move         | is removed                         | stays with the root disk    |
+| a delete that keeps the disks               | stays if the pool would lack it    | is written, if it is unused |
 """
 
 import struct
@@ -60,7 +61,7 @@ class GuestTpm:
         self.files = files
         self._link = link
         self._storage = storage
-        self._shared_copy = SharedTpmCopy(storage, files)
+        self.shared_copy = SharedTpmCopy(storage, files)
         self._troubles: dict[str, TpmTrouble] = {}  # by uuid, like the locks
         self._locks: dict[str, threading.RLock] = {}  # an older copy must not overtake a newer one
 
@@ -123,7 +124,7 @@ class GuestTpm:
                     self._troubles[uuid] = TpmTrouble.MISSING
                     return False
                 self._await_swtpm(partial(self.files.write, uuid, state))
-            self._shared_copy.announce(uuid, root, state)
+            self.shared_copy.announce(uuid, root, state)
             if self._troubles.get(uuid) is TpmTrouble.MISSING:
                 del self._troubles[uuid]
             return True
@@ -131,18 +132,24 @@ class GuestTpm:
     def take_newer_copy(self, uuid: str, root: GuestVolumes) -> None:
         """For a guest without a process: follow what it has done on another node, with its UEFI variables."""
         with self.lock(uuid):
-            newer = self._shared_copy.newer_state(uuid, root)
+            newer = self.shared_copy.newer_state(uuid, root)
             if newer is not None:
                 self._await_swtpm(partial(self.files.write, uuid, newer))
                 saved_variables.load(root)
-                self._shared_copy.announce(uuid, root, newer)
+                self.shared_copy.announce(uuid, root, newer)
 
     def would_undo_newer_copy(self, uuid: str, root: GuestVolumes) -> bool:
         """Whether `copy` would replace what another node has written. For an idle guest, this asks no RBD pool."""
         with self.lock(uuid):
             if saved_variables.is_saved(root) and self._working_state(uuid) == read_tpm_copy(root.folder):
                 return False
-            return self._shared_copy.newer_state(uuid, root) is not None
+            return self.shared_copy.newer_state(uuid, root) is not None
+
+    def is_dispensable(self, uuid: str, root: GuestVolumes) -> bool:
+        """Whether the pool has the working state, or a newer one."""
+        with self.lock(uuid):
+            is_copied = self._working_state(uuid) in {None, saved_variables.tpm_in_pool(root)}
+            return is_copied or self.shared_copy.newer_state(uuid, root) is not None
 
     def copy(self, uuid: str, root: GuestVolumes) -> None:
         """Bring the copy in the folder up to date. Only for a guest that belongs on this node."""
@@ -151,7 +158,7 @@ class GuestTpm:
             if state is None:
                 saved_variables.load_missing(root)
             else:
-                self._shared_copy.announce(uuid, root, state)
+                self.shared_copy.announce(uuid, root, state)
                 write_tpm_copy(root.folder, state)
 
     def copy_of(self, guest: Domain) -> bytes | None:

@@ -23,6 +23,9 @@ class SharedTpmCopy:
     storage: GuestStorage
     files: TpmFiles
 
+    def has_note(self, uuid: str, root: GuestVolumes) -> bool:
+        return bool(self._known_digests(uuid, root))
+
     def newer_state(self, uuid: str, root: GuestVolumes) -> bytes | None:
         """Return the pool's copy, if it outranks the working state."""
         known = self._known_digests(uuid, root)

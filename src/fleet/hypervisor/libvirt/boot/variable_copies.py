@@ -27,7 +27,8 @@ from fleet.hypervisor.libvirt.boot.variable_watch import WatchedFile
 from fleet.hypervisor.libvirt.connection import CALL_SECONDS, LibvirtConnection
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
-from fleet.model.driver_errors import HypervisorError, file_errors
+from fleet.model.domain import Domain
+from fleet.model.driver_errors import HypervisorError, StorageOffline, file_errors
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES
 from fleet.storage.pool import GuestVolumes
@@ -68,6 +69,27 @@ class VariableCopies:
             with suppress(TimeoutError):  # it goes on in the background
                 return self._limit.run(partial(self._copy, uuid, must_run=False))
         return False
+
+    def copy_before_delete(self, guest: Domain) -> bool:
+        """For a guest that is off, and whose disks stay. Return whether the working state of its TPM may go."""
+        if not self._storage.pools.is_shared(guest.pool):
+            return self.copy_own(guest.uuid)
+        # The pool may have blocked this node, whose stale domain must go all the same.
+        with suppress(TimeoutError, HypervisorError, StorageOffline):
+            return self._limit.run(partial(self._leave_shared_pool, guest))
+        return False
+
+    def _leave_shared_pool(self, guest: Domain) -> bool:
+        pools = self._storage.pools
+        if guest.pool in pools.stalled() or not pools.is_online(guest.pool):
+            return False
+        markers = self._storage.markers(guest.uuid, guest.pool)
+        if not markers.has_disk():  # the guest was deleted or moved while this node was away
+            return True
+        # Another node may use the copy. The destination of a failed migration has the only marker, but no note.
+        if markers.foreign_keys() or not self._tpm.shared_copy.has_note(guest.uuid, markers.volumes):
+            return self._tpm.is_dispensable(guest.uuid, markers.volumes)
+        return self._copy(guest.uuid, must_run=False)
 
     def await_last_copy(self, uuid: str) -> None:
         """For a delete, once the domain is gone: a copy that ends later would become a leftover."""
