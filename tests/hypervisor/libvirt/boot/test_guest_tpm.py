@@ -301,6 +301,26 @@ def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packa
     assert guest.has_device()
 
 
+def test_tpm_of_an_operator_outlasts_a_start_and_can_become_fleets(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
+    guest.stop()
+    connection = import_libvirt()[0].open(guest.driver.uri)
+    device = "<tpm model='tpm-tis'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>"
+    xml = connection.lookupByUUIDString(guest.uuid).XMLDesc(0)
+    connection.defineXML(xml.replace("</devices>", f"{device}</devices>"))
+
+    guest.start()
+    assert guest.has_device()
+
+    guest.stop()
+    guest.plant(SECRET)
+    guest.switch(tpm=True)
+    guest.start()
+    assert guest.secret() == SECRET
+
+
 def test_damaged_state_is_never_replaced_by_a_new_tpm(rig, uris, host_packages):
     on_folders(rig, uris, host_packages)
     guest = Guest.create(rig)

@@ -2,6 +2,8 @@
 
 from xml.etree import ElementTree as ET
 
+import pytest
+
 from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.tpm import with_tpm
 
@@ -16,9 +18,10 @@ def test_own_tpm_is_reported_and_can_be_removed():
     assert with_tpm(xml, wanted=False) == PLAIN
 
 
-def test_tpm_of_an_operator_stays_and_is_not_reported():
-    assert with_tpm(EDITED, wanted=False) == EDITED
-    assert present_hardware_in(ET.fromstring(EDITED)) == {}
+@pytest.mark.parametrize("xml", [EDITED, EDITED.replace('"2.0"', '"2.0" persistent_state="yes"')])
+def test_tpm_of_an_operator_stays_and_is_not_reported(xml):
+    assert with_tpm(xml, wanted=False) == xml
+    assert present_hardware_in(ET.fromstring(xml)) == {}
 
 
 def test_tpm_of_an_operator_becomes_the_wanted_one():

@@ -4,14 +4,15 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.elements import add, remove
+from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, remove
 
 TPM_MARK: Final = "had_tpm"  # in the metadata: a TPM was made for the guest. It stays when the device goes.
-_DEVICE: Final = "devices/tpm/backend[@type='emulator'][@persistent_state='yes']/.."
+_ALIAS: Final = "ua-fleet-tpm"
+_DEVICE: Final = f"devices/tpm/alias[@name='{_ALIAS}']/.."
 
 
 def has_tpm(domain: ET.Element) -> bool:
-    """A TPM that an operator has added with `virsh edit` is not fleet's, unless its state is persistent too."""
+    """A TPM that an operator has added with `virsh edit` is not fleet's, until the owner asks for a TPM."""
     return domain.find(_DEVICE) is not None
 
 
@@ -19,11 +20,12 @@ def put_tpm(domain: ET.Element, *, wanted: bool) -> None:
     if has_tpm(domain) and not wanted:
         remove(domain, _DEVICE)
     if wanted and not has_tpm(domain):
-        backend = domain.find("devices/tpm/backend[@type='emulator'][@version='2.0']")  # of an operator
-        if backend is None:
-            backend = _add_device(domain)
+        device = domain.find("devices/tpm/backend[@type='emulator'][@version='2.0']/..")  # of an operator
+        if device is None:
+            device = _add_device(domain)
+        find_or_add(device, "alias").set("name", _ALIAS)
         # Otherwise libvirt deletes the state with a transient domain, and on the source of a migration.
-        backend.set("persistent_state", "yes")
+        find_or_add(device, "backend").set("persistent_state", "yes")
 
 
 def with_tpm(xml: str, *, wanted: bool) -> str:
@@ -45,6 +47,8 @@ def manufacturing_xml(name: str, uuid: str, host: Host) -> str:
 
 
 def _add_device(domain: ET.Element) -> ET.Element:
-    """Return its backend. TIS is the only interface that both x86 and arm64 have."""
+    """TIS is the only interface that both x86 and arm64 have."""
     [devices] = domain.findall("devices")
-    return add(add(devices, "tpm", model="tpm-tis"), "backend", type="emulator", version="2.0")
+    device = add(devices, "tpm", model="tpm-tis")
+    add(device, "backend", type="emulator", version="2.0")
+    return device
