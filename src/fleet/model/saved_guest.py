@@ -6,6 +6,7 @@ They include the user data, so they are no part of `DiskSnapshot`, which lists l
 from dataclasses import dataclass
 from typing import Final
 
+from fleet.model.board import FIRST_BOARD_VERSION
 from fleet.model.request import InstanceRequest
 from fleet.model.stored_request import StoredRequest
 
@@ -25,3 +26,4 @@ class SavedGuest:
     protected: bool = False
     lacks_user_data: bool = False  # it had some, which a rebuilt ledger had not got back yet
     had_tpm: bool = False  # the snapshot's variables are packed with its state, unless that was missing
+    board_version: int = FIRST_BOARD_VERSION

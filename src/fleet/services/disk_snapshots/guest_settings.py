@@ -13,6 +13,7 @@ from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.model.stored_request import only_fields
 from fleet.names import qualified
 from fleet.services.disk_snapshots import catalogue
+from fleet.services.operations.engine.guest_facts import board_version_of
 
 
 def of(instance: InstanceView) -> SavedGuest:
@@ -28,6 +29,7 @@ def of(instance: InstanceView) -> SavedGuest:
         protected=instance.protected,
         lacks_user_data=lacks_user_data,
         had_tpm=Feature.TPM in instance.guest.get("features", ()),
+        board_version=board_version_of(instance),
     )
 
 

@@ -51,10 +51,10 @@ def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
     return instance.virtual_hardware.disk_firmware or (image.firmware if image else Firmware.BIOS)
 
 
-def board_version_of(instance: InstanceView) -> int:
-    """A guest that no node has reported is new."""
+def board_version_of(instance: InstanceView, at_create: int = BOARD_VERSION) -> int:
+    """`at_create` counts until a node has reported the guest."""
     is_reported = "machine" in instance.guest or "macs" in instance.guest
-    version: int = instance.guest.get(BOARD, FIRST_BOARD_VERSION if is_reported else BOARD_VERSION)
+    version: int = instance.guest.get(BOARD, FIRST_BOARD_VERSION if is_reported else at_create)
     return version
 
 
