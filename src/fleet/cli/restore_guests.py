@@ -107,6 +107,8 @@ def report(output: Output, revivals: Sequence[Revival]) -> None:
         if row["note"]:
             output.text("{instance}: {note}".format_map(row))
     for revival in revivals:
+        name = qualified(revival.namespace, revival.name)
+        for warning in revival.warnings:
+            output.text(f"{name}: {warning}")
         if {DiskAction.KEPT, DiskAction.RESTORED} <= set(revival.disks.values()):
-            name = qualified(revival.namespace, revival.name)
             output.text(f"{name}: its restored disks are older than those that have survived")

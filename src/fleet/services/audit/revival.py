@@ -42,6 +42,7 @@ from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.boot import second_copies
 from fleet.services.operations.engine.submit import CONTENDED, submit
 from fleet.services.operations.obstacles import Situation
+from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.operations.snapshots.restore import require_fit
 from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.recovery.loss import facts_without_domain, has_run_last
@@ -91,6 +92,7 @@ class Revival:
     snapshot: str | None = None  # its name
     disks: dict[str, str] = field(default_factory=dict)  # the `DiskAction` by name
     note: str = ""
+    warnings: tuple[str, ...] = ()
     operation_id: str | None = None
 
 
@@ -152,10 +154,12 @@ def _revive(ctx: Context, instance: InstanceView, census: Census, stray_disks: S
             if not order.gives_up_copies:
                 stray_disks.require_none(instance, disks.names(DiskAction.RESTORED, DiskAction.STRANDED))
             revival_disks.require_possible(ctx.database, instance, disks)
+            revived = revival_placement.as_revived(ctx.database, instance, disks)
+            revival = replace(revival, warnings=restored_hardware.warnings(instance, revived))
             if order.dry_run:
-                result = _foresee(ctx, instance, choice, revival)
+                result = _foresee(ctx, revived, choice, revival)
             else:
-                instance = _without_stale_charge(ctx, instance, census, order.by)
+                instance = _without_stale_charge(ctx, instance, revived, census, order.by)
                 result = _request(ctx, instance, choice, disks, revival, order.by)
             if isinstance(result, Revival):
                 return result
@@ -241,7 +245,9 @@ def _snapshot_for(ctx: Context, instance: InstanceView, order: Order) -> DiskSna
 
 def _foresee(ctx: Context, instance: InstanceView, choice: Choice, revival: Revival) -> Revival | str:
     """Each guest is judged alone, so together they may need more room than there is."""
-    if operations.charged_node(ctx.database, instance.uuid) is None:
+    home = node_registry.get(ctx.database, instance.node or "")
+    is_unfit = home is not None and revival_placement.lacks_features(instance, home)
+    if is_unfit or operations.charged_node(ctx.database, instance.uuid) is None:
         verdict = rehearse(scenario_now(ctx, revival_placement.request_for(ctx, instance, choice)))
         if verdict.denial is not None:
             return f"the {verdict.denial.stage} has no room for it"
@@ -251,7 +257,9 @@ def _foresee(ctx: Context, instance: InstanceView, choice: Choice, revival: Revi
     return replace(revival, state=Outcome.PLANNED, node=node)
 
 
-def _without_stale_charge(ctx: Context, instance: InstanceView, census: Census, by: str) -> InstanceView:
+def _without_stale_charge(
+    ctx: Context, instance: InstanceView, revived: InstanceView, census: Census, by: str
+) -> InstanceView:
     """Release a charge that needs a new admission, as the comparison of domains would within minutes."""
     db = ctx.database
     home = node_registry.get(db, instance.node or "")
@@ -260,7 +268,8 @@ def _without_stale_charge(ctx: Context, instance: InstanceView, census: Census, 
     entry = observed_domains.named(db, [instance.uuid])[instance.uuid]
     if entry.updated_at_us != instance.updated_at_us:
         raise Busy(CONTENDED)
-    is_stale = entry.charged_node is not None and not revival_placement.may_keep_charge(instance, home)
+    fits = revival_placement.may_keep_charge(instance, home) and not revival_placement.lacks_features(revived, home)
+    is_stale = entry.charged_node is not None and not fits
     # A node that was registered again takes no guest while the ledger has lost instances of it.
     if is_stale or instance.state is InstanceState.LOST:
         record_absent(ctx, census.nodes[home.name], entry, by)
@@ -291,7 +300,7 @@ def _request(
         placed = placed_event.of(instance.uuid, on, on.charge.size, operation=operation_id)
         return replace(plan, charge=on.charge, guards=on.guards, decision=on.decision, events=(*placed, *plan.events))
 
-    request = revival_placement.request_for(ctx, instance, choice)
+    request = revival_placement.request_for(ctx, revival_placement.as_revived(ctx.database, instance, disks), choice)
     applicant = Applicant(request=request, instance_uuid=instance.uuid, decision_id=ctx.new_uuid())
     result = place(ctx, applicant, admission)
     if isinstance(result, Refusal):

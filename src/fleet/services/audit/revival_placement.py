@@ -13,7 +13,7 @@ decides whether it counts, and it is never overwritten.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -22,18 +22,23 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
+from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Busy, Conflict
-from fleet.model.features import Feature
+from fleet.model.features import DEVICE_FEATURES, Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.storage_pools import pools_in
 from fleet.names import qualified
 from fleet.services.audit.missing_guests import Census
+from fleet.services.audit.revival_disks import DiskPlan
 from fleet.services.base.context import Context
 from fleet.services.base.features import feature_refusal
+from fleet.services.disk_snapshots import reading
+from fleet.services.operations.engine.guest_facts import had_tpm
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
+from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.scheduling import machine_choice
 from fleet.services.scheduling.reschedule import original_request
@@ -194,6 +199,22 @@ def _ask_all(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) ->
     with ThreadPoolExecutor(PARALLEL_NODES) as pool:
         answers = {node.name: pool.submit(ask_surviving_disks, ctx, node, instance) for node in nodes}
     return {name: answer.result() for name, answer in answers.items()}
+
+
+def as_revived(db: Database, instance: InstanceView, disks: DiskPlan) -> InstanceView:
+    """Return the instance with the virtual hardware and the needs of its new domain, for placement."""
+    features = {*instance.guest.get("features", ())}.difference(DEVICE_FEATURES)
+    if had_tpm(instance):
+        features.add(Feature.TPM.value)
+    if disks.snapshot is not None:
+        features.update(reading.needed_features(db, disks.snapshot.uuid, disks.names(DiskAction.RESTORED)))
+        instance = restored_hardware.after_evacuation(db, instance, disks.actions, disks.snapshot.uuid)
+    return replace(instance, guest={**instance.guest, "features": sorted(features)})
+
+
+def lacks_features(revived: InstanceView, node: NodeView) -> bool:
+    needed = {*revived.virtual_hardware.features, *map(Feature, revived.guest["features"])}
+    return any(feature_refusal(node, feature) for feature in needed)
 
 
 def may_keep_charge(instance: InstanceView, node: NodeView) -> bool:

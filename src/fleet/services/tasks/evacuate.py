@@ -11,14 +11,14 @@ from fleet.ledger.nodes import abilities, blocks, drains, node_registry, returns
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import LastResortCharge, Plan, ReserveCharge
 from fleet.ledger.records import instances
-from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model import disk_actions
 from fleet.model.data_disks import as_stored
-from fleet.model.disk_actions import DiskAction, DiskActions
+from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.features import Feature
@@ -239,12 +239,8 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
     return restart_plan.plan_verdicts(ctx, task, node, details)
 
 
-def _able_to_restore(
-    ctx: Context, nodes: Sequence[str], instance: InstanceView, actions: DiskActions, details: VerdictDetails
-) -> list[str]:
+def _able_to_restore(ctx: Context, nodes: Sequence[str], details: VerdictDetails) -> list[str]:
     needed = [Feature(name) for name in reading.needed_features(ctx.database, details.snapshot, details.only_disks)]
-    restored = restored_hardware.after_evacuation(ctx.database, instance, actions, details.snapshot)
-    needed += restored.virtual_hardware.features - instance.virtual_hardware.features  # placement checks the others
     if details.only_disks is not None:
         needed.append(Feature.PARTIAL_RESTORE)
     return [name for name in nodes if all(has_feature(ctx.database, name, feature) for feature in needed)]
@@ -289,9 +285,10 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if objection is not None:
         return replace(move, state=MoveState.WAITING, why=objection.reason)
     able = receivers(source, peers.values(), way, shared_pools)
-    able = _able_to_restore(ctx, able, instance, verdict.disk_actions, details)
+    able = _able_to_restore(ctx, able, details)
     current = ChargedInstance(instance, held[0], node.name)
-    arriving = _with_disks(current, disk_actions.data_disks_of(verdict.disk_actions))
+    restored = restored_hardware.after_evacuation(ctx.database, instance, verdict.disk_actions, details.snapshot)
+    arriving = _with_disks(replace(current, instance=restored), disk_actions.data_disks_of(verdict.disk_actions))
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]
     if (pin := instance.broken_pin) and pin in choices[0]:

@@ -4,13 +4,16 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import instances
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
 from fleet.model import disk_actions
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.data_disks import as_requested
-from fleet.model.disks import Disk
+from fleet.model.disks import ROOT, Disk
 from fleet.model.resources import noun_of
 from fleet.model.task import UNSTARTED, Move, Task, TaskKind
 from fleet.model.task_params import EvacuationTaskParams, VerdictDetails
@@ -20,6 +23,7 @@ from fleet.placement.moves.guests_by_node import Guest, Needs, Place
 from fleet.placement.moves.loss import Loss
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
+from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.tasks import steps
 from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION
 
@@ -31,11 +35,11 @@ def plan(
     task: Task,
     node: NodeView,
     restarting: Collection[str],
-    restored: Mapping[str, Sequence[Disk]] | None = None,
+    restored: Mapping[str, VerdictDetails] | None = None,
 ) -> Loss:
     """Plan the restarts of these uuids. Only the node's own guests are read, and the neighbours that they refer to.
 
-    `restored` has, by uuid, the data disks that an instance will have once its snapshot is restored.
+    `restored` has, by uuid, the verdicts that restore a snapshot.
     """
     frame = ctx.views.peek().frame
     reader = GuestReader(ctx.database, frame)
@@ -43,8 +47,9 @@ def plan(
     guests_by_node = reader.guests_by_node
     guests = guests_by_node.guests.get(node.name, ())
     if restored and guests:
+        config = guests_by_node.config
         guests = [
-            _with_disks(guest, restored[guest.uuid], guests_by_node.config) if guest.uuid in restored else guest
+            _as_restored(ctx.database, guest, restored[guest.uuid], config) if guest.uuid in restored else guest
             for guest in guests
         ]
         guests_by_node.put(node.name, guests)
@@ -64,11 +69,7 @@ def plan(
 def plan_verdicts(ctx: Context, task: Task, node: NodeView, verdicts: Mapping[str, VerdictDetails]) -> Loss:
     """Plan the moves that need a destination. `verdicts` are their details, by uuid."""
     restarting = {uuid for uuid, known in verdicts.items() if known.action not in {None, LOST, NO_ACTION}}
-    restored = {
-        uuid: disk_actions.data_disks_of(known.actions)
-        for uuid, known in verdicts.items()
-        if known.snapshot and known.disks
-    }
+    restored = {uuid: known for uuid, known in verdicts.items() if known.snapshot}
     return plan(ctx, task, node, restarting, restored=restored)
 
 
@@ -85,6 +86,19 @@ def needed_nodes(ctx: Context) -> set[str]:
         if node and verdicts:
             needed |= {destination for _, destination in plan_verdicts(ctx, task, node, verdicts).remaining}
     return needed
+
+
+def _as_restored(db: Database, guest: Guest, verdict: VerdictDetails, config: ClusterConfig) -> Guest:
+    """A snapshot brings its own data disks, and the virtual hardware of its root disk."""
+    instance = instances.get(db, guest.uuid)
+    snapshot = disk_snapshots.get(db, verdict.snapshot or "")
+    restores_root = verdict.only_disks is None or ROOT in verdict.only_disks
+    if instance is not None and snapshot is not None and restores_root:
+        hardware = restored_hardware.after_restore(db, instance, snapshot).virtual_hardware
+        if hardware != instance.virtual_hardware:
+            request = guest.needs.request.model_copy(update={"virtual_hardware": hardware})
+            guest = replace(guest, needs=Needs(request, config))
+    return _with_disks(guest, disk_actions.data_disks_of(verdict.actions), config) if verdict.disks else guest
 
 
 def _with_disks(guest: Guest, data_disks: Sequence[Disk], config: ClusterConfig) -> Guest:

@@ -25,6 +25,7 @@ from tests.support.rigs.disk_snapshots import taken
 from tests.support.rigs.domains import put
 from tests.support.rigs.operation_steps import forked
 from tests.support.rigs.sites import OTHERS
+from tests.support.services.update_setup import history
 
 pytestmark = pytest.mark.system
 
@@ -187,6 +188,74 @@ def test_revival_brings_back_the_hardware_of_its_snapshot(site, snapshot):
     site.work()
 
     assert_has_hardware_of_snapshot(site, uuid)
+
+
+@pytest.mark.parametrize("dry_run", [True, False])
+@pytest.mark.parametrize(("saved", "later", "node"), [("sata", "virtio", OTHERS[-1]), ("virtio", "sata", "n1")])
+def test_revival_is_placed_with_the_hardware_of_its_snapshot(site, saved, later, node, dry_run):
+    (uuid,) = site.fill(1, virtual_hardware={"disk_bus": saved})
+    taken(site, uuid, "before")
+    update(site, uuid, disk_bus=later)
+    power(site, uuid, "reboot")
+    site.driver("n1").delete(uuid)
+    lack(site, Feature.SATA, "n1", *OTHERS[:-1])
+
+    (revival,) = revive_guests(site.context, Order(dry_run=dry_run))
+
+    assert revival.state == ("planned" if dry_run else "restoring")
+    assert revival.node == (None if dry_run and node != "n1" else node)
+    assert f"disk_bus={saved}" in revival.warnings[0]
+
+
+@pytest.mark.parametrize(("saved", "later"), [("sata", "virtio"), ("virtio", "sata")])
+def test_evacuation_is_placed_with_the_hardware_of_its_snapshot(site, saved, later):
+    (uuid,) = site.fill(1, virtual_hardware={"disk_bus": saved})
+    taken(site, uuid, "before")
+    update(site, uuid, disk_bus=later)
+    power(site, uuid, "reboot")
+    lack(site, Feature.SATA, *OTHERS)
+    site.kill("n1")
+
+    (move,) = evacuate.preview(site.context, "n1", restore=True, ask_worker=False).moves
+
+    assert (move.destination in OTHERS) is (saved == "virtio")
+    assert ("disk bus" in move.why) is (saved == "sata")
+
+
+def test_evacuation_keeps_the_only_node_with_that_hardware_free(site, monkeypatch):
+    *plain, sata = site.fill(3, virtual_hardware=SATA)
+    for uuid in plain:
+        update(site, uuid, disk_bus="virtio")
+        power(site, uuid, "reboot")
+    for uuid in (*plain, sata):
+        taken(site, uuid)
+    update(site, sata, disk_bus="virtio")
+    power(site, sata, "reboot")
+    able, *lacking = OTHERS
+    for name in OTHERS:
+        site.limit(name, 1)
+    lack(site, Feature.SATA, *lacking)
+    monkeypatch.setattr(evacuate, "worker_answers", lambda ctx, node: False)
+
+    assert site.run(site.evacuate(restore=True)).state == "done"
+
+    assert site.instance(sata).node == able
+
+
+def test_evacuation_says_that_its_snapshot_has_no_secure_boot(site, monkeypatch):
+    (uuid,) = site.fill(1, virtual_hardware={"firmware": "uefi"})
+    taken(site, uuid, "before")
+    secure = InstanceUpdate(virtual_hardware={"firmware": "secure"}, reset_variables=True)
+    update_instance(site.context, uuid, None, secure)
+    power(site, uuid, "reboot")
+    monkeypatch.setattr(evacuate, "worker_answers", lambda ctx, node: False)
+
+    task = site.evacuate(restore=True)
+    site.run(task)
+
+    (event,) = history(site.db, uuid, "instance evacuated")
+    assert "Secure Boot is off" in task.moves[0].details["data_lost"]
+    assert "Secure Boot is off" in str(event)
 
 
 def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):

@@ -11,6 +11,7 @@ from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.present_hardware import as_restored
 from fleet.model.stored_request import without_fields
 from fleet.services.base.features import require_feature
@@ -53,7 +54,10 @@ def warnings(before: InstanceView, after: InstanceView) -> tuple[str, ...]:
     if not changed:
         return ()
     values = ", ".join(f"{name}={str(value).lower()}" for name, value in changed.items())
-    return (f"the guest gets the virtual hardware of the snapshot back: {values}",)
+    warning = f"the guest gets the virtual hardware of the snapshot back: {values}"
+    if before.virtual_hardware.firmware is GuestFirmware.SECURE and "firmware" in changed:
+        warning += ", so Secure Boot is off"
+    return (warning,)
 
 
 def request_patch(before: InstanceView, after: InstanceView) -> dict[str, Any] | None:
