@@ -10,7 +10,8 @@ from fleet.placement.explain.ruled_out import listed, predicate, stage_words
 _TENANT_CODE: Final = re.compile(r"\b[a-z]+(?:_[a-z]+)+; (?=0 of \d|the |node )")
 _COUNTS: Final = re.compile(r"\b0 of (\d+) nodes fit: ([^;\n]*)")
 _COUNT: Final = re.compile(r"(\d+) (\w+)(?: \((.*)\))?")
-_OUTER_COMMA: Final = re.compile(r", (?![^(]*\))")
+_LACKING: Final = re.compile(r"(\d+) ((?:without|too old) .*)")
+_OUTER_COMMA: Final = re.compile(r", (?=\d)(?![^(]*\))")
 _FIGURES: Final = re.compile(r"([\w/.-]+) \(limit (\d+), used (\d+), requested (\d+)\)")
 
 
@@ -25,6 +26,10 @@ def _none_fits(match: re.Match[str]) -> str:
     totals: Counter[str] = Counter()
     in_words_already = []
     for part in _OUTER_COMMA.split(match[2]):
+        lacking = _LACKING.fullmatch(part)
+        if lacking is not None:
+            totals[lacking[2]] += int(lacking[1])
+            continue
         counted = _COUNT.fullmatch(part)
         if counted is None:
             in_words_already.append(part)

@@ -12,6 +12,7 @@ from fleet.model.resources import DIMENSIONS, amount_text, noun_of
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import COLUMN_MAX, CORDONED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import cells
+from fleet.placement.explain.ruled_out import reason_words
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
@@ -21,6 +22,7 @@ from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DEST
 
 # The reasons for which a pool takes no disk of any size.
 POOL_STATES: Final = {POOL_MISSING.code: "missing", POOL_OFFLINE.code: "offline", POOL_NEARLY_FULL.code: "nearly full"}
+_IN_WORDS: Final = "features"  # the name of this stage would not say what a node lacks
 
 
 class Drop(NamedTuple):
@@ -82,7 +84,12 @@ def drop_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequen
     """Return `7 sufficient_idle_memory, 3 resources (not enough licence)`, the largest count first."""
     lacks = _resource_lacks(counts.get("resources", {}), short_resources)
     labels = {"resources": f"resources ({lacks})"} if lacks else {}
-    totals = [(sum(reasons.values()), labels.get(stage, stage)) for stage, reasons in counts.items()]
+    totals = []
+    for stage, reasons in counts.items():
+        if stage == _IN_WORDS:
+            totals += [(count, reason_words(stage, reason)) for reason, count in reasons.items()]
+        else:
+            totals.append((sum(reasons.values()), labels.get(stage, stage)))
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
 
 
@@ -106,7 +113,7 @@ def refusal_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Seq
     meanings = _meanings()
     parts = []
     for stage, reasons in counts.items():
-        if stage == "resources" and short_resources:
+        if stage == _IN_WORDS or (stage == "resources" and short_resources):
             parts.append(drop_counts({stage: reasons}, short_resources))
             continue
         for reason, count in reasons.items():

@@ -86,7 +86,9 @@ def test_refusal_says_what_the_nodes_lack(ctx):
         ([Feature.DRIVES, Feature.TPM], "1 too old"),
     ):
         offer(ctx, "a", "lan", features=without(*lacking))
-        assert words in ruled_out(refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS)).counts)
+        refusal = refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS))
+        assert words in ruled_out(refusal.counts)
+        assert words in refusal.detail
 
 
 def test_redirected_create_keeps_its_needs(ctx):
