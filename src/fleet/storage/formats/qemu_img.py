@@ -18,7 +18,8 @@ Watch = Callable[[int], None]  # gets the percentage that is done; an error that
 
 def compress_file(source: Path | str, source_format: str, target: Path, watch: Watch) -> None:
     """The caller must have checked which other files the source names."""
-    _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
+    # Without -W, qemu-img waits for each cluster before it compresses the next, and so uses one core.
+    _run(["convert", "-p", "-W", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
 
 
 def fill(
