@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.api.served import As, Fleet, Names, Served, assert_problem, clean_environment
 
-PAGE = Path(__file__).parents[3] / "docs/reference/placement-only.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/external-instances.md"
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""failure_reserve: with `SURVIVE=node`, keep [room to lose any node](capacity.md#failure-reserve).
+"""failure_reserve: with `SURVIVE=node`, keep [room to lose any node](../reference/capacity.md#failure-reserve).
 
 The reserve belongs to the whole cluster, so the stage drops all nodes or none. Only disk differs: a node on shared
 storage needs no disk reserve. Moves may use the reserve, and a resize is checked only for its increase.

@@ -1,4 +1,4 @@
-"""placement_rules: keep the nodes that satisfy the request's [rules](constraints.md#rules).
+"""placement_rules: keep the nodes that satisfy the request's [rules](../reference/constraints.md#rules).
 
 With `AFFINITY_MATCHING=preferred`, the rules are ignored if every matching node is full or shed for load. They
 are also ignored if those nodes are under pressure, and a calm one fits.

@@ -56,14 +56,15 @@ sf_blobs_path: /var/lib/sf/blobs
 sf_node_storage_pools: {}
 # The pools that are marked even on the root file system or, if shared, on one that looks local.
 sf_pools_on_any_file_system: []
-# The GPUs of a host whose driver does not report them, see docs/operator/hardware.md; written to /etc/sf/gpus.json.
+# The GPUs of a host whose driver does not report them; written to /etc/sf/gpus.json.
+# See docs/operator/assign-gpus-and-cores.md.
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
-# Whole cores for dedicated guests, such as "8-31"; see docs/operator/hardware.md.
+# Whole cores for dedicated guests, such as "8-31"; see docs/operator/assign-gpus-and-cores.md.
 sf_node_dedicated_cpus: ""
 # Huge pages by size, in each NUMA cell or by cell: {2M: 1024, 1G: {0: 16, 1: 8}}.
 sf_node_huge_pages: {}
-# Named sets of PCI devices, see docs/operator/hardware.md; written to /etc/sf/devices.json.
+# Named sets of PCI devices, see docs/operator/assign-gpus-and-cores.md; written to /etc/sf/devices.json.
 sf_node_devices: {}
 sf_node_devices_file: "{{ '/etc/sf/devices.json' if sf_node_devices else '' }}"
 
@@ -105,7 +106,7 @@ sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | 
 sf_api_ca_file: "{{ '/etc/sf/tls/ca.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_cert_file: "{{ '/etc/sf/tls/cert.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_key_file: "{{ '/etc/sf/tls/key.pem' if sf_api_tls | bool else '' }}"
-# All control hosts must share it, see docs/operator/snapshots.md.
+# All control hosts must share it, see docs/operator/take-snapshots.md.
 sf_snapshots_path: /var/lib/sf/snapshots
 sf_admin_key_file: /var/lib/sf/admin.key
 # Cluster-wide keys and their values, for `fleet ctl set-config`. Keys that are not listed keep their value.
