@@ -1,4 +1,4 @@
-"""The promotion of docs/operator/failover.md, and the metrics that warn before it, on private MariaDB servers."""
+"""The promotion of docs/operator/mariadb-replicas.md, and the metrics that warn before it, on private servers."""
 
 from contextlib import closing
 
@@ -14,9 +14,9 @@ from tests.soak.runbooks import add_account, blocks, mariadb_of_role, shell, sql
 
 pytestmark = pytest.mark.system
 
-[PROMOTE] = blocks("failover.md", "Promote a replica")
-RESUME, PROMOTE_UNCHECKED = blocks("failover.md", "When the promotion is refused")
-[CONTINUE_ALONE] = blocks("failover.md", "Continue without a replica")
+[PROMOTE] = blocks("mariadb-replicas.md", "Promote a replica")
+RESUME, PROMOTE_UNCHECKED = blocks("mariadb-replicas.md", "When the promotion is refused")
+[CONTINUE_ALONE] = blocks("mariadb-replicas.md", "Continue without a replica")
 WAIT_SECONDS = 60
 ROWS = 6
 

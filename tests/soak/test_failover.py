@@ -1,4 +1,4 @@
-"""docs/operator/failover.md, while clients keep two nodes full. `-s` shows the recovery times.
+"""docs/operator/mariadb-replicas.md, while clients keep two nodes full. `-s` shows the recovery times.
 
 The servers have the roles' settings, without TLS. A paused server stands for a host that closes no connection.
 """
@@ -137,7 +137,7 @@ def assert_recovers(admin, load, what):
 
 def promote_lagging(replica, load, fail):
     """Let the primary fail while acknowledged creates are only in the replica's relay log."""
-    [promotion] = blocks("failover.md", "Promote a replica")
+    [promotion] = blocks("mariadb-replicas.md", "Promote a replica")
     waiting = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'SELECT MASTER_GTID_WAIT%'"
     with ThreadPoolExecutor() as pool:
         with replica.connect() as blocker:
@@ -165,7 +165,7 @@ def test_mariadb_failover(stack, tmp_path, own_redis):
 
         first.kill()
         await_outage(load)
-        shell(second, *blocks("failover.md", "Continue without a replica"))
+        shell(second, *blocks("mariadb-replicas.md", "Continue without a replica"))
         assert_recovers(admin, load, "killed replica")
         first.start()
         attach(first, second)

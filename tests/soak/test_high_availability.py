@@ -1,4 +1,4 @@
-"""Two control hosts and replicated servers on three container hosts. A guest runs through failover.md and backup.md."""
+"""Two control hosts and replicated servers on three container hosts. A guest runs through a failover and a restore."""
 
 import re
 import shutil
@@ -92,17 +92,17 @@ def wait_for_leader(host):
 def fail_over(c1, c2, c3):
     wait_for_leader(c1)
     with c1.crashed():
-        follow(c2, *blocks("failover.md", "Promote a replica"))
+        follow(c2, *blocks("mariadb-replicas.md", "Promote a replica"))
         wait_for_leader(c2)
         assert_works(c2, "c3")
         play(c2.site, "--limit", "!c1")
         assert_replicates(c2, c3)
         c2.run("systemctl restart mariadb")
-        page = (REPOSITORY / "docs/operator/failover.md").read_text()
+        page = (REPOSITORY / "docs/operator/mariadb-replicas.md").read_text()
         follow(c2, *re.findall(r"not rebuilt yet \| run `(.*?)`", page))
         assert_replicates(c2, c3)
     assert_works(c1, "c3")
-    [rebuild] = blocks("failover.md", "Bring the old primary back")
+    [rebuild] = blocks("mariadb-replicas.md", "Bring the old primary back")
     follow(c2, rebuild.replace("HOST", "c1"))
     assert_replicates(c2, c1, c3)
 

@@ -126,7 +126,7 @@ def test_separate_hosts_add_failover_to_the_fleet_of_the_guide(site):
 
 def test_all_five_hosts_are_patched(site):
     _, patch, _ = blocks("patching.md", "Patch and reboot all hosts")
-    [promote] = blocks("failover.md", "Promote a replica")
+    [promote] = blocks("mariadb-replicas.md", "Promote a replica")
     [patch_primary] = blocks("patching.md", "Patch the hosts that were left out")
     c1, c2, c3 = (site.hosts[name] for name in ("c1", "c2", "c3"))
     (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES | {"sf_patch_reboot": "always"}))

@@ -1,4 +1,4 @@
-"""Each state that `rbd` can leave, against each operation, on real QEMU and Ceph. See docs/reference/ceph-pools.md."""
+"""Each state that `rbd` can leave, against each operation, on real QEMU and Ceph. See docs/reference/rbd.md."""
 
 import json
 import re

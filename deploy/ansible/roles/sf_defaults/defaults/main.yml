@@ -83,7 +83,7 @@ sf_ceph_config_file: "{{ '/etc/ceph/fleet.conf' if sf_has_ceph else '' }}"
 sf_ceph_key_file: "{{ '/etc/sf/ceph/node.key' if sf_ceph_pools else '' }}"
 sf_ceph_blocklist_key_file: "{{ '/etc/sf/ceph-blocklist.key' if sf_blocks_in_ceph else '' }}"
 
-# The host's fence agent and its options, see docs/operator/evacuate.md; written to /etc/sf/fence.json on control hosts.
+# The host's fence agent and its options, see docs/operator/recover-node.md; written to /etc/sf/fence.json.
 sf_fence: {}
 # Whether a node that also runs the control plane, MariaDB or Redis may be fenced automatically.
 sf_fence_control_hosts: false
@@ -95,7 +95,8 @@ sf_fence_packages: [fence-agents, ipmitool, snmp]
 sf_notify: []
 sf_notify_file: "{{ '/etc/sf/notify' if 'control' in group_names and sf_notify | length > 0 else '' }}"
 
-# A free IP address that keepalived keeps on a control host whose API is ready, see docs/operator/network.md.
+# A free IP address that keepalived keeps on a control host whose API is ready,
+# see docs/operator/ports-and-certificates.md.
 sf_api_address: ""
 # Its VRRP id, from 1 to 255. No other VRRP instance on that network may have it.
 sf_api_router_id: 130

@@ -28,7 +28,8 @@
   ansible.builtin.fail:
     msg: >-
       {{ 'sf_mariadb_rebuild names the primary' if sf_mariadb_primary else 'exactly one server must accept writes' }};
-      {{ inventory_hostname }} has {{ sf_mariadb_probe.stdout_lines | join(', ') }}. See docs/operator/failover.md.
+      {{ inventory_hostname }} has {{ sf_mariadb_probe.stdout_lines | join(', ') }}.
+      See docs/operator/mariadb-replicas.md.
   when: sf_mariadb_primary in ['', sf_mariadb_rebuild]
 
 # The files' times also reveal a restart that an interrupted run missed.

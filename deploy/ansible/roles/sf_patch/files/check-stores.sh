@@ -1,7 +1,7 @@
 # Usage: GROUP... Fails unless the host's MariaDB and Redis answer and are in step with the other servers.
 set -euo pipefail
 fail() {
-  echo "$1; see docs/operator/failover.md" >&2
+  echo "$1; see docs/operator/mariadb-replicas.md" >&2
   exit 1
 }
 redis() {
