@@ -86,7 +86,7 @@ def test_prometheus_scrapes_the_api(site):
     """Prometheus gets the shipped files unchanged. It ends with the site."""
     folder = site.folder / "prometheus"
     folder.mkdir()
-    [set_up] = blocks("monitoring.md", "Set it up")
+    [set_up] = blocks("monitoring.md", "Add Prometheus and Grafana")
     [ask_api] = blocks(ALERTS, "The service")
     shell(site, f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
     options = f"--config.file=prometheus.yml --web.listen-address={PROMETHEUS_ADDRESS} --storage.tsdb.path=data"
@@ -127,7 +127,7 @@ def test_separate_hosts_add_failover_to_the_fleet_of_the_guide(site):
 def test_all_five_hosts_are_patched(site):
     _, patch, _ = blocks("patching.md", "Patch and reboot all hosts")
     [promote] = blocks("mariadb-replicas.md", "Promote a replica")
-    [patch_primary] = blocks("patching.md", "Patch the hosts that were left out")
+    [patch_primary] = blocks("mariadb-replicas.md", "Patch the MariaDB primary")
     c1, c2, c3 = (site.hosts[name] for name in ("c1", "c2", "c3"))
     (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES | {"sf_patch_reboot": "always"}))
     before = {name: host.run(BOOT_ID) for name, host in site.hosts.items()}

@@ -28,7 +28,7 @@
   ansible.builtin.debug:
     msg: >-
       {{ inventory_hostname }} is not patched, because it is the MariaDB primary and has replicas;
-      see docs/operator/patching.md#patch-the-mariadb-primary
+      see docs/operator/mariadb-replicas.md#patch-the-mariadb-primary
   when: sf_patch_is_primary
 
 - name: Report on the maintenance
