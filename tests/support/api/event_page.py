@@ -7,6 +7,12 @@ from typing import NamedTuple
 
 ROW, RENDERED, LOG = "event", "rendered", "log"
 PAGE = Path(__file__).parents[3] / "docs/reference/events.md"
+KIND_BY_HEADING = {
+    "Events of instances": ROW,
+    "Events of nodes, namespaces and the cluster": ROW,
+    "Steps of a placement": RENDERED,
+    "Log lines": LOG,
+}
 
 
 class Message(NamedTuple):
@@ -30,11 +36,24 @@ class NestedKeys(NamedTuple):
     keys: list[list[str]]
 
 
+def _rows_under(heading):
+    """Return the cells of each row in a section, without its note."""
+    _, after = PAGE.read_text().split(f"\n## {heading}\n")
+    section, _, _ = after.partition("\n## ")
+    return [re.split(r" *\| *", line)[1:-2] for line in section.splitlines() if line.startswith("| `")]
+
+
 _quoted = re.compile(r"`([^`]+)`").findall
-_ROWS = [re.split(r" *\| *", line)[1:-2] for line in PAGE.read_text().splitlines() if line.startswith("| `")]
-KNOWN = [Message(row[0].strip("`"), *row[1:4], _quoted(row[4])) for row in _ROWS if len(row) == 5]
-FIGURES = [NestedKeys(row[0].strip("`"), list(map(_quoted, row[1].split(" or ")))) for row in _ROWS if len(row) == 2]
-assert len(KNOWN) + len(FIGURES) == len(_ROWS) > 0
+KNOWN = [
+    Message(text=text.strip("`"), on=on, kind=kind, level=level, keys=_quoted(keys))
+    for heading, kind in KIND_BY_HEADING.items()
+    for text, on, level, keys in _rows_under(heading)
+]
+FIGURES = [
+    NestedKeys(of.strip("`"), list(map(_quoted, keys.split(" or "))))
+    for of, keys in _rows_under("Figures within payloads")
+]
+assert len(KNOWN) + len(FIGURES) == PAGE.read_text().count("\n| `")
 
 WAIVED = "no candidate admitted and some refused on demand alone, waiving demand guard"
 DENIED = "instance placement denied"
