@@ -2,7 +2,11 @@
 
 import os
 import re
+from collections.abc import Callable
+from itertools import combinations
 from pathlib import Path
+
+import pytest
 
 import fleet
 from tests.tidy.tree import ROOT, files, refuse, text_of
@@ -17,10 +21,16 @@ MENTION = re.compile(r"\b(docs/(?:tutorials|operator|explanation|reference|adr)/
 # Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
 COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
 COMPAT_MARK = re.compile(r"\bcompat\(([^)]*)\)")
+FILLER_WORDS = {"a", "an", "and", "of", "the"}
+WORD_ENDING = re.compile(r"(e|es|s|ing|ion)$")
 
 
 def pages() -> list[Path]:
     return [path for path in files() if path.suffix == ".md"]
+
+
+def manual_pages() -> list[Path]:
+    return [page for page in pages() if page.is_relative_to("docs") and not page.is_relative_to("docs/adr")]
 
 
 def prose_of(page: Path) -> str:
@@ -44,11 +54,35 @@ def exists(target: Path, anchor: str) -> bool:
     return anchor in anchors_of(target) if anchor else (ROOT / target).exists()
 
 
+def file_name_of(page: Path) -> str:
+    return page.stem
+
+
+def title_of(page: Path) -> str:
+    return text_of(page).partition("\n")[0]
+
+
+def stems_of(name: str) -> set[str]:
+    """`Drain and rebalance` and `Drains and rebalances` have the same, as do `evacuate` and `evacuation`."""
+    words = set(re.findall(r"[a-z]+", name.lower())) - FILLER_WORDS
+    return {WORD_ENDING.sub("", word) for word in words}
+
+
 def test_every_page_is_in_the_index() -> None:
     listed = {target for target, _ in links_of(INDEX)}
-    manual = [page for page in pages() if page.is_relative_to("docs") and not page.is_relative_to("docs/adr")]
 
-    refuse(f"{INDEX}: {page} is missing" for page in manual if page not in {INDEX, *listed})
+    refuse(f"{INDEX}: {page} is missing" for page in manual_pages() if page not in {INDEX, *listed})
+
+
+@pytest.mark.parametrize("name_of", [file_name_of, title_of])
+def test_no_two_pages_have_nearly_the_same_name(name_of: Callable[[Path], str]) -> None:
+    stems = {page: stems_of(name_of(page)) for page in manual_pages()}
+
+    refuse(
+        f"{first} and {second}: name the guide by its task, or merge the two"
+        for first, second in combinations(stems, 2)
+        if stems[first] == stems[second]
+    )
 
 
 def test_links_lead_to_files_and_headings() -> None:

@@ -1,6 +1,6 @@
 """When the reconciler must not fence a missing node by itself.
 
-Each reason stands for a danger, and ends with it. docs/reference/evacuation.md has the table. Most dangers are
+Each reason stands for a danger, and ends with it. docs/reference/fencing.md has the table. Most dangers are
 those of cutting the power of a host that runs, so they end with what its fence device reads:
 
 | the device reads                      | which ends                                                                  |
