@@ -17,7 +17,7 @@ RELEASE_TABLE = "\n## Releases and ledger formats\n"
 CODE_BLOCK = re.compile(r"(?ms)^ *```.*?^ *```")
 HEADING = re.compile(r"(?m)^#+ (.+)$")
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]+))?\)")
-MENTION = re.compile(r"\b(docs/(?:tutorials|operator|explanation|reference|adr)/[\w/-]+\.md)(?:#([\w-]+))?")
+MENTION = re.compile(r"\b(docs/(?:tutorials|operator|explanation|reference|development|adr)/[\w/-]+\.md)(?:#([\w-]+))?")
 # Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
 COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
 COMPAT_MARK = re.compile(r"\bcompat\(([^)]*)\)")
