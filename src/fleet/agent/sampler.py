@@ -16,6 +16,7 @@ from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.hardware.meter import HardwareMeter
+from fleet.measure.host_description import describe_host
 from fleet.measure.load_history import LoadHistory
 from fleet.measure.load_meter import LoadMeter
 from fleet.measure.sample import NodeSample, measure
@@ -132,6 +133,8 @@ class RealNode:
         )
         self._previous = sample
         sample.metrics |= host_health
+        with sample.collector("host"):
+            sample.metrics |= describe_host().as_metrics()
         if self.borrows_disks:
             sample.metrics[BORROWS_DISKS] = True
         if self.load:

@@ -437,6 +437,7 @@ class Node(Record):
     block: Block | None = None
     gpus: list[dict[str, Any]]
     mig_instances: list[dict[str, Any]]
+    host: dict[str, Any] | None = None
     worker: dict[str, Any] | None
     ranks_last_until: datetime | None
     return_state: str | None = None

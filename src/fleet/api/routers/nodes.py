@@ -1,5 +1,6 @@
 """`/nodes`. Admin only, except that a node may publish its own sample."""
 
+from dataclasses import replace
 from typing import Any, Literal
 
 from pydantic import Field
@@ -26,6 +27,7 @@ from fleet.model.errors import Conflict
 from fleet.model.figures import memory_shortfall_of
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
+from fleet.model.host_description import HostDescription
 from fleet.model.input_errors import invalid
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.node_return import ReturnState
@@ -104,6 +106,15 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     features: list[str] = Field([], description="what it can do beyond older workers, such as `uefi` or `snapshots`")
 
 
+class HostAnswer(ResponseModel):
+    """A node's machine at its last sample. Null: unknown, as on simulated nodes and those of 0.4.0 or earlier."""
+
+    address: str | None = Field(description="on the interface of its default route, if it has one")
+    processor: str | None
+    kernel: str | None
+    uptime_seconds: int | None = Field(description="null while the node is missing")
+
+
 class NodeAnswer(ResponseModel):
     """A node. `gpu_count` and `mig_profiles` are the declared numbers, or else the reported ones."""
 
@@ -134,6 +145,7 @@ class NodeAnswer(ResponseModel):
     block: BlockAnswer | None = Field(description="its place on Ceph's blocklist; only `GET` fills it")
     gpus: list[CardAnswer]
     mig_instances: list[SliceAnswer]
+    host: HostAnswer
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
     ranks_last_until: Timestamp | None = Field(description="set after a create failed on this node")
     return_state: ReturnState | None = Field(description="set while AUTO_RETURN brings the fenced node back")
@@ -195,8 +207,10 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None, block: Blo
     custom = [supply for supply in node.supplies if is_custom(supply.name) and supply.is_present]
     sums = {name: ResourceSum(total=total, used=used) for name, (total, used) in sums_of(node.supplies).items()}
     in_file = {supply.name for supply in custom if supply.declared_by in {Declarer.NODE, Declarer.HARDWARE}}
+    host = HostDescription.of(node.metrics)
     return NodeAnswer.of(
         node,
+        host=replace(host, uptime_seconds=None) if node.state is NodeState.MISSING else host,
         gpu_count=cards.total,
         gpu_count_used=cards.used,
         mig_profiles={profile: pool.total for profile, pool in pools.items()},

@@ -38,7 +38,7 @@ RESOURCE_FIELDS: Final = (
     *("hardware_resources", "hardware", "storage_pools"),
 )
 MEASURED: Final = (
-    *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
+    *("host", "metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
     *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block", "return_state"),
     *RESOURCE_FIELDS[1:],
 )
