@@ -39,6 +39,13 @@ def use_and_leave_dual_stack(fleet: Installation) -> None:
     fleet.create("dual", "n1", networks=["own"])
 
 
+def use_and_leave_notes(fleet: Installation) -> None:
+    fleet.finish("PATCH", "/instances/before", notes="Ask Ann first")
+    assert in_use(fleet) == {"notes"}
+
+    fleet.finish("PATCH", "/instances/before", notes="")
+
+
 @from_releases(FIFTH)
 def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation) -> None:
     rig = fleet.rig
@@ -48,7 +55,7 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
     migrate.migrate(rig.db)
     fleet.restart("reconciler", "api", "resources", *NODES)
 
-    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack):
+    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack, use_and_leave_notes):
         step(fleet)
         assert in_use(fleet) == set()
     # None of this blocks, so the earlier release must cope with what it stores.

@@ -134,6 +134,7 @@ class InstanceAnswer(ResponseModel):
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
     snapshot_policy: PolicyUse = source("request.snapshot_policy", PolicyUse.ON, "`off`: no policy covers it")
     tags: dict[str, str]
+    notes: str = source("request.notes", "", "Free text")
     metadata: dict[str, Any]
     protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
     placement: PlacementAnswer = source("request.placement", PlacementAnswer())

@@ -23,6 +23,7 @@ from fleet.names import qualified
 KEY_CHARACTERS_SHOWN: Final = 12
 _PART_OF_THE_STATE: Final = {"pause_reason", "panicked", "node_missing", "offline_pools", "offline_networks"}
 _ONLY_IF_SET: Final = {
+    "notes",
     "sata_disks",
     "unconfirmed_disks",
     "disk_move",

@@ -25,6 +25,7 @@ class UpdateOptions(HardwareOptions, RateOptions):
     name: Annotated[str | None, Option(help="The new name")] = None
     tag: Annotated[Texts, Option(metavar="K[=V]", help="Add or change a tag; repeatable")] = None
     untag: Annotated[Texts, Option(metavar="K", help="Remove a tag; repeatable")] = None
+    notes: Annotated[str | None, Option(metavar="TEXT", help="Replace its notes; '' removes them")] = None
     label: Annotated[Texts, Option(metavar="K=V", help="Require this node label; repeatable")] = None
     unlabel: Annotated[Texts, Option(metavar="K", help="No longer require this node label; repeatable")] = None
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Replace the rules; [] removes them")] = None
@@ -63,6 +64,8 @@ class UpdateOptions(HardwareOptions, RateOptions):
             body["name"] = self.name
         if self.tag or self.untag:
             body["tags"] = _changes("tag", self.tag, self.untag)
+        if self.notes is not None:
+            body["notes"] = self.notes
         if self.label or self.unlabel:
             placement["labels"] = _changes("label", self.label, self.unlabel)
         if self.node is not None or self.unpin:

@@ -55,6 +55,7 @@ class InstanceFields(TypedDict, total=False):
     networks: list[str]
     fixed_addresses: dict[str, dict[str, Any]]
     tags: dict[str, str] | list[str]
+    notes: str
     affinity: dict[str, Any] | None
     metadata: dict[str, Any] | None
     placement: dict[str, Any]
@@ -84,6 +85,7 @@ class InstanceChanges(TypedDict, total=False):
 
     name: str
     tags: Mapping[str, str | None] | None
+    notes: str
     metadata: dict[str, Any] | None
     placement: dict[str, Any]
     placement_rules: list[dict[str, Any]] | None

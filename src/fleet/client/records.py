@@ -98,6 +98,7 @@ class Instance(Record):
     snapshot_keep: int
     snapshot_policy: str = ""
     tags: dict[str, str]
+    notes: str = ""
     metadata: dict[str, Any]
     protected: bool
     placement: Placement

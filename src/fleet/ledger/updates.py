@@ -417,8 +417,8 @@ def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) 
 def _payload(result: UpdateResult) -> dict[str, Any]:
     old = _values(result.before)
     new = _values(result.after)
-    # Metadata can be large, and is the user's own business. The id of a reset tells a reader nothing.
-    shown = [name for name in result.changed if name not in {"metadata", "variables_reset"}]
+    # Metadata and notes can be large, and are the user's own business. The id of a reset tells a reader nothing.
+    shown = [name for name in result.changed if name not in {"metadata", "notes", "variables_reset"}]
     return {
         "changed": result.changed,
         "before": {name: old[name] for name in shown},

@@ -53,6 +53,7 @@ from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, Cdroms, Virtu
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
 METADATA_BYTES_MAX = 64 * 1024
+NOTES_CHARACTERS_MAX = 8192
 
 is_name = is_label  # names of instances, nodes and namespaces have the syntax of labels
 
@@ -130,6 +131,9 @@ Arch = Annotated[str, AfterValidator(parse_arch)]
 GpuKind = Annotated[str, AfterValidator(parse_kind)]
 GpuProfile = Annotated[str, AfterValidator(parse_profile)]
 Text = Annotated[str, Field(max_length=1000)]
+Notes = Annotated[
+    str, Field(max_length=NOTES_CHARACTERS_MAX, description=f"Free text, at most {NOTES_CHARACTERS_MAX} characters")
+]
 Amount = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
 Labels = Annotated[dict[str, str], BeforeValidator(partial(parsed, parse_labels, path="labels"))]
 Tags = Annotated[dict[str, str], BeforeValidator(partial(parsed, _tags, path="tags"), dict[str, str] | list[str])]
@@ -262,6 +266,7 @@ class InstanceRequest(StrictModel):
     tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default_factory=dict
     )
+    notes: Annotated[Notes, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NONE, Ranking.OWN] = ""
     affinity: Annotated[Affinity, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = None
     # Placement reads only its affinity, which a restart forecast takes as `affinity`.
     metadata: Annotated[Metadata, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = None

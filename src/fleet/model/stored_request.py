@@ -35,6 +35,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     interfaces: Mapping[str, Mapping[str, Any]]
     identity: Mapping[str, Any]
     tags: Mapping[str, str]
+    notes: str
     affinity: Mapping[str, Any]
     metadata: Mapping[str, Any]
     placement: Mapping[str, Any]

@@ -17,6 +17,7 @@ from fleet.model.request import (
     Affinity,
     InstanceRequest,
     Name,
+    Notes,
     PolicySwitch,
     Restart,
     Rules,
@@ -33,6 +34,9 @@ PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels
 """The values that placement reads."""
 
 SCHEDULE_FIELDS: Final = ("snapshot_every_seconds", "snapshot_keep")
+_REPLACED_FIELDS: Final = frozenset(
+    {"notes", "restart", "shutdown_seconds", "snapshot_policy", "placement_rules", "affinity", *LIMIT_FIELDS}
+)
 
 Changes = dict[str, Any] | None
 
@@ -80,6 +84,7 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
     tags: Changes = Field(
         default=None, description="Sets these keys, and removes those that are null; null: remove all"
     )
+    notes: Notes = ""
     metadata: Changes = Field(default=None, description="Changed like `tags`; null keeps only the affinity")
     placement: PlacementUpdate = PlacementUpdate()
     placement_rules: Rules = Field(default=(), description="Replaces the rules; null removes them")
@@ -113,8 +118,7 @@ class InstanceUpdate(InterfaceUpdate, json_schema_extra=without_defaults):
         `reset_id` is a new id, if the update has `reset_variables`.
         """
         given = self.model_fields_set
-        replaced = {"restart", "shutdown_seconds", "snapshot_policy", "placement_rules", "affinity", *LIMIT_FIELDS}
-        body = self.model_dump(mode="json", include=given & replaced)
+        body = self.model_dump(mode="json", include=given & _REPLACED_FIELDS)
         if body.get("affinity") == {}:
             body["affinity"] = None
         if "tags" in given:
@@ -175,6 +179,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
     hardware = VirtualHardware.of(stored)
     return {
         "tags": stored.get("tags") or {},
+        "notes": stored.get("notes", ""),
         "placement.node": placement.get("node"),
         "placement.labels": placement.get("labels") or {},
         "placement_rules": stored.get("placement_rules") or [],

@@ -104,3 +104,16 @@ def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     assert "--unprotect" in fleet("instance", "delete", f"{name}-2").err
     for options in ((), ("--unpin", "--node", node), ("--protect", "--unprotect"), ("--tag", "a", "--untag", "a")):
         assert update(*options).code == 2
+
+
+def test_notes_from_the_command_line(fleet, node):
+    def notes():
+        return fleet("instance", "show", "noted", "--json").json["notes"]
+
+    fleet("instance", "create", "noted", "--cpus", "1", "--memory", "64", "--node", node, "--notes", "one\n\x1b[2Jtwo")
+    assert notes() == "one\n\x1b[2Jtwo"
+    assert "\\u001b[2Jtwo" in fleet("instance", "show", "noted").out
+
+    assert "at most 8192" in fleet("instance", "update", "noted", "--notes", "x" * 8193).err
+    fleet("instance", "update", "noted", "--notes", "")
+    assert notes() == ""

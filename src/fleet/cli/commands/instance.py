@@ -227,7 +227,7 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
     exit_code: ExitCode = False,
 ) -> None:
-    """Change an instance's name, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
+    """Change its name, notes, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
     path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)

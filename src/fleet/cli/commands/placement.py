@@ -114,6 +114,7 @@ class GuestOptions:
     user_data: Annotated[str | None, Option(metavar="FILE", help="User data for cloud-init, at most 64 KiB")] = None
     network: Annotated[list[str] | None, Option(metavar="NAME[,K=V]", help=NETWORK_HELP)] = None
     tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="A tag for the instance; repeatable")] = None
+    notes: Annotated[str | None, Option(metavar="TEXT", help="Free text, which may have several lines")] = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -171,7 +172,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOpti
         for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
-        for name in ("dedicated", "huge_pages_mb", "data_disks", "cdroms", "virtual_hardware"):
+        for name in ("dedicated", "huge_pages_mb", "data_disks", "cdroms", "virtual_hardware", "notes"):
             if not body.get(name):  # compat(0.2.0): it refuses even an option that is off
                 body.pop(name, None)
         if body.get("snapshot"):

@@ -71,7 +71,8 @@ class AdoptedGuest:
             variables = None if real.variables is None else self._reachable(VARIABLES_KEY, real.variables)
         # The API knows whether it runs now. The XML may have been written before its stop.
         dropped = (*guest.dropped, *self._dropped_settings())
-        return replace(guest, disks=disks, variables=variables, dropped=dropped, signs_of_running=())
+        notes = "\n\n".join(filter(None, dict.fromkeys([self._instance.notes, guest.notes])))
+        return replace(guest, notes=notes, disks=disks, variables=variables, dropped=dropped, signs_of_running=())
 
     def in_own_namespace(self, choices: Choices) -> Choices:
         namespace = self._instance.namespace

@@ -39,7 +39,6 @@ _DEVICES: Final = {
 }
 _SETTINGS: Final = {
     "uuid": "the SMBIOS UUID",
-    "description": "the notes",
     "cpu/model": "the CPU model",
     "cpu/numa": "its NUMA layout",
     "cputune": "the choice and the limits of host CPUs",
@@ -77,6 +76,7 @@ def read_domain(xml: str) -> SourceGuest:
         format="libvirt",
         name=text_of(domain, "name"),
         uuid=text_of(domain, "uuid"),
+        notes=text_of(domain, "description"),
         cpus=whole_number(cpus, "vcpu"),
         memory_mb=_memory_mb(domain),
         os=_system(domain),

@@ -40,7 +40,6 @@ _VMWARE_SETTINGS: Final = {
     "tools.syncTimeWithHost": "setting the clock through VMware Tools",
 }
 _SECTIONS: Final = {
-    "AnnotationSection": "the notes",
     "EulaSection": "a licence agreement, which fleet does not show",
     "InstallSection": "a first boot for its installation",
 }
@@ -53,6 +52,7 @@ def read_ovf(root: Element, package: Package, file_name: str) -> SourceGuest:
     return SourceGuest(
         format="ovf",
         name=text_of(system, "Name") or system.get("id") or PurePosixPath(file_name).stem,
+        notes=_notes(envelope),
         cpus=_cpus(envelope),
         memory_mb=_memory_mb(envelope),
         os=description.system_named(system_name) or _numbered_system(envelope),
@@ -65,6 +65,12 @@ def read_ovf(root: Element, package: Package, file_name: str) -> SourceGuest:
         cards=tuple(_cards(envelope)),
         dropped=(*_dropped_devices(envelope), *_dropped_settings(envelope)),
     )
+
+
+def _notes(envelope: Envelope) -> str:
+    for section in sections(envelope.system, "AnnotationSection"):
+        return text_of(section, "Annotation")
+    return envelope.vmware_settings("ExtraConfig").get("annotation") or text_of(envelope.system, "Description")
 
 
 def _cpus(envelope: Envelope) -> int:

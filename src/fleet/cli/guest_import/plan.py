@@ -16,6 +16,7 @@ from fleet.model.arch import AMD64, ARM64
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.disks import ROOT
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
+from fleet.model.request import NOTES_CHARACTERS_MAX
 from fleet.model.units import GIB
 from fleet.model.virtual_hardware import UTC_CLOCK, VirtualHardware
 
@@ -96,6 +97,10 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
         dropped.append(f"its UEFI variables: {variables.problem}")
         variables = None
 
+    notes = guest.notes.replace("\r\n", "\n").strip()
+    if len(notes) > NOTES_CHARACTERS_MAX:
+        dropped.append(f"its notes after the first {NOTES_CHARACTERS_MAX} characters")
+
     warnings = list(mapped.warnings)
     if any(card in guest.cards for card in cards):
         warnings.append(WINDOWS_CARD_WARNING if hardware["os"] == GuestOs.WINDOWS else CARD_NAME_WARNING)
@@ -112,6 +117,7 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
 
     request = {
         "name": choices.name,
+        "notes": notes[:NOTES_CHARACTERS_MAX],
         "cpus": guest.cpus,
         "memory_mb": guest.memory_mb,
         "arch": ARM64 if guest.arch == "aarch64" else AMD64,
@@ -124,7 +130,7 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
         **choices.fields,
     }
     return ImportPlan(
-        request={name: value for name, value in request.items() if value not in ([], {})},
+        request={name: value for name, value in request.items() if value not in ([], {}, "")},
         disks=disks,
         cards=mapped.cards,
         variables=variables,

@@ -28,6 +28,8 @@ def _summary(plan: ImportPlan, request: Mapping[str, Any]) -> dict[str, Any]:
     hardware = {"firmware": "as the root disk needs", **request["virtual_hardware"]}
     for name in ("os", "firmware", "disk_bus", "nic_model", "tpm", "clock", "serial"):
         summary[name] = hardware.get(name)
+    if "notes" in request:
+        summary["notes"] = "come along"
     if plan.variables is not None:
         summary["uefi_variables"] = "come along"
     sizes_gb = {ROOT: request["disk_gb"]} | {disk["name"]: disk["size_gb"] for disk in request.get("data_disks", ())}

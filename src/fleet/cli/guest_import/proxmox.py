@@ -4,8 +4,10 @@ import base64
 import re
 from collections.abc import Collection, Iterator, Mapping
 from decimal import Decimal
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from fleet.cli.guest_import import description
 from fleet.cli.guest_import.description import is_true, whole_number
@@ -38,7 +40,7 @@ _RATE_LIMIT: Final = re.compile(r"(m?bps|iops).*")
 _NOT_DROPPED: Final = frozenset(
     {"agent", "arch", "bios", "boot", "bootdisk", "cores", "digest", "efidisk", "localtime", "lock", "memory", "meta"}
     | {"name", "ostype", "runningcpu", "runningmachine", "scsihw", "smbios", "sockets", "tablet", "tpmstate"}
-    | {"vcpus", "vmgenid", "vmid", "vmstate", "vmstatestorage"}
+    | {"description", "vcpus", "vmgenid", "vmid", "vmstate", "vmstatestorage"}
 )
 _MEANINGS: Final = {
     "affinity": "the choice of host CPUs",
@@ -49,7 +51,6 @@ _MEANINGS: Final = {
     "cpu": "the CPU model",
     "cpulimit": "a CPU limit",
     "cpuunits": "a CPU weight",
-    "description": "the notes",
     "hookscript": "a script of the host",
     "hostpci": "a PCI device of the host",
     "hotplug": "the choice of what can be hot-plugged",
@@ -75,6 +76,7 @@ _MEANINGS: Final = {
     "virtiofs": "a folder of the host",
     "watchdog": "a watchdog",
 }
+_BACKUP_COMMENTS: Final = ("#qmdump#", "#vzdump#")  # a backup lists its disks in these
 _ON_BY_DEFAULT: Final = frozenset({"acpi", "kvm", "reboot"})
 
 
@@ -113,6 +115,7 @@ def read_conf(text: str, path: Path, disk_files: Mapping[str, Path], host: Proxm
     return SourceGuest(
         format="proxmox",
         name=settings.get("name", path.stem),
+        notes=_notes(text, settings),
         cpus=_cpus(settings),
         memory_mb=whole_number(_properties(settings.get("memory", ""), "current")["current"] or "512", "memory"),
         os=system,
@@ -141,6 +144,13 @@ def _current_settings(text: str) -> dict[str, str]:
             raise BadGuest(f"line {number} is not a setting of Proxmox, such as `memory: 1024`: {shown(line)}")
         settings[key] = value.strip()  # as in Proxmox, the last of two lines counts
     return {key: value for key, value in settings.items() if value}
+
+
+def _notes(text: str, settings: Mapping[str, str]) -> str:
+    """The file has them as comments, and `qm config` prints them as a setting. Both are percent-encoded."""
+    lines = takewhile(lambda line: not line.startswith("["), re.split(r"\r\n|\r|\n", text))
+    comments = [line[1:] for line in lines if line.startswith("#") and not line.startswith(_BACKUP_COMMENTS)]
+    return unquote(settings.get("description") or "\n".join(comments))
 
 
 def _properties(text: str, default_key: str) -> dict[str, str]:
@@ -262,8 +272,6 @@ def _dropped(settings: Mapping[str, str], drives: Mapping[str, Mapping[str, str]
 
 
 def _dropped_sections(text: str) -> Iterator[str]:
-    if text.startswith("#"):
-        yield "description: the notes"
     if any(line.upper() == "[PENDING]" for _, line in description.numbered_lines(text)):
         yield "[PENDING]: the changes that wait for its next start"
 

@@ -100,6 +100,7 @@ class SourceGuest:
     format: Literal["vmx", "ovf", "proxmox", "libvirt"]
     name: str
     uuid: str = ""  # of a libvirt domain
+    notes: str = ""
     cpus: int
     memory_mb: int
     os: System | None = None  # None: the description does not say

@@ -40,7 +40,6 @@ _DEVICES: Final = {
     "nvdimm": "persistent memory",
 }
 _SETTINGS: Final = {
-    "annotation": "the notes",
     "mks.enable3d": "3D graphics",
     "vhv.enable": "nested virtualization",
     "vvtd.enable": "a virtual IOMMU",
@@ -107,6 +106,7 @@ def read_vmx(text: str, path: Path) -> SourceGuest:
     return SourceGuest(
         format="vmx",
         name=settings.get("displayname", path.stem),
+        notes=settings.get("annotation"),
         cpus=whole_number(settings.get("numvcpus", "1"), "numvcpus"),
         memory_mb=whole_number(settings.get("memsize"), "memsize"),
         os=description.system_named(system),

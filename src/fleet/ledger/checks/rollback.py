@@ -109,6 +109,16 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0035",
+        name="notes",  # an earlier release cannot read its request
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.notes') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="copy them from `fleet instance show`, and update the instance with --notes ''",
+    ),
+    _Feature(
+        since="r0035",
         name="the state of a TPM",  # an earlier release would leave it behind, or take it for UEFI variables
         users=Sql("""
             SELECT namespace, name, uuid FROM instances

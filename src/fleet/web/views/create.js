@@ -159,6 +159,7 @@ const fieldGroups = (admin, linked) => ({
     { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },
     { name: "stopped", label: "Leave stopped", type: FLAG, hint: "The guest first boots at a start." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },
+    { name: "notes", label: "Notes", type: DOCUMENT, hint: "Free text." },
     { name: "metadata", label: "Metadata", type: JSON_VALUE, hint: "A JSON object." },
   ],
 });

@@ -100,6 +100,7 @@ def test_everything_returns_twice_and_later_defaults_do_not_apply(ctx):
         "fixed_addresses": NAMED["fixed_addresses"],
         "tags": {"role": "db"},
         "metadata": {"owner": "ops"},
+        "notes": "Ask Ann\nfirst",
         "placement": {"node": "a"},
         "placement_rules": [{"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}],
         "user_data": "#cloud-config\n",

@@ -43,3 +43,9 @@ def test_running_domain_has_an_id() -> None:
 def test_refusal_names_the_cause(old: str, new: str, problem: str) -> None:
     with pytest.raises(BadGuest, match=problem):
         read_domain(changed(DOMAIN, old, new))
+
+
+def test_description_becomes_the_notes() -> None:
+    guest = read_domain(changed(DOMAIN, "</domain>", "<description>a &lt; b\nc</description></domain>"))
+
+    assert (guest.notes, guest.dropped) == ("a < b\nc", read_domain(DOMAIN).dropped)

@@ -186,3 +186,16 @@ def test_file_shorter_than_its_listed_size_is_truncated(ovf: Path) -> None:
 )
 def test_refusal_names_the_cause(ovf: Path, content: str, problem: str) -> None:
     assert problem in refusal(ovf, content)
+
+
+@pytest.mark.parametrize(
+    "addition",
+    [
+        "<AnnotationSection><Info>A note</Info><Annotation>a &amp; b\nc</Annotation></AnnotationSection>",
+        "<Description>a &amp; b\nc</Description>",
+    ],
+)
+def test_annotation_becomes_the_notes(ovf: Path, addition: str) -> None:
+    guest = read(ovf, before("VirtualSystem", addition))
+
+    assert (guest.notes, guest.dropped) == ("a & b\nc", ())

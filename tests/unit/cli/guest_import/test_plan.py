@@ -7,7 +7,7 @@ import pytest
 from fleet.cli.guest_import.plan import CARD_NAME_WARNING, TPM_WARNING, Choices, ImportPlan, plan_import
 from fleet.cli.guest_import.source_guest import BlankDisk, DiskFile, GuestCard, GuestDisk, SourceGuest, Unavailable
 from fleet.cli.outcome import Misused
-from fleet.model.request import InstanceRequest
+from fleet.model.request import NOTES_CHARACTERS_MAX, InstanceRequest
 from fleet.model.units import GIB
 
 FILE = DiskFile(Path("disk.raw"))
@@ -154,3 +154,12 @@ def test_serial_number_that_fleet_cannot_give_is_dropped() -> None:
 
     assert "serial" not in hardware_of(plan)
     assert "serial number" in plan.dropped[0]
+
+
+def test_notes_come_along_up_to_their_limit() -> None:
+    long = planned(notes="ü" * (NOTES_CHARACTERS_MAX + 1))
+
+    assert planned(notes="a\r\nb\n").request["notes"] == "a\nb"
+    assert "notes" not in planned().request
+    assert long.request["notes"] == "ü" * NOTES_CHARACTERS_MAX
+    assert long.dropped == [f"its notes after the first {NOTES_CHARACTERS_MAX} characters"]

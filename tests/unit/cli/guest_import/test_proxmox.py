@@ -103,3 +103,17 @@ def test_lock_and_hibernation_are_signs(conf: Path) -> None:
 )
 def test_refusal_names_the_cause(conf: Path, content: str, problem: str) -> None:
     assert problem in refusal(conf, content)
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        "## B%C3%BCro\n#\n#owner%3A Ann\n#qmdump#map:scsi0:drive-scsi0:tank::\n",
+        "description: # B%C3%BCro%0A%0Aowner%3A Ann\n",
+    ],
+    ids=["file", "qm config"],
+)
+def test_description_becomes_the_notes(conf: Path, head: str) -> None:
+    guest = read(conf, f"{head}{PROXMOX}\n[monday]\n#before the upgrade\nmemory: 512\n")
+
+    assert (guest.notes, guest.dropped) == ("# Büro\n\nowner: Ann", read(conf, PROXMOX).dropped)

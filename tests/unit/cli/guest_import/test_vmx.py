@@ -109,3 +109,9 @@ def test_suspended_guest_is_no_stopped_guest(vmx: Path) -> None:
 )
 def test_refusal_names_the_cause(vmx: Path, content: str, problem: str) -> None:
     assert problem in refusal(vmx, content)
+
+
+def test_annotation_becomes_the_notes(vmx: Path) -> None:
+    guest = read(vmx, VMX + 'annotation = "Ask |22Ann|22|0Afirst"')
+
+    assert (guest.notes, guest.dropped) == ('Ask "Ann"\nfirst', read(vmx, VMX).dropped)

@@ -105,6 +105,9 @@ options:
     description: Whether to store tags and constraints that do not hold where the instances are now.
     type: bool
     default: false
+  notes:
+    description: Free text, at most 8192 characters. An empty string removes the notes.
+    type: str
   protected:
     description: A protected instance cannot be deleted or replaced.
     type: bool

@@ -25,6 +25,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 SIZES: Final = ("cpus", "memory_mb", "disk_gb")
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
 SETTINGS: Final = (
+    "notes",
     "placement_rules",
     "affinity",
     "restart",
@@ -92,6 +93,8 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
         del values["shutdown_seconds"]
     if values.get("snapshot_policy") == "on":  # compat(0.4.0): likewise
         del values["snapshot_policy"]
+    if values.get("notes") == "":  # compat(0.4.0): likewise
+        del values["notes"]
     values |= run.given("pool")
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources
