@@ -5,6 +5,7 @@
 | its node                               | arrivals and other updates there, and a change of labels   |
 | the topologies of the affected rules   | the same on those nodes                                    |
 | its namespace, shared, for a rename    | a create with `unique_name`                                |
+| the same, exclusive under UNIQUE_NAMES | every other create and rename                              |
 | the networks that it joins             | a change of their records, and other joins                 |
 | its charges                            | the start of a move, which then finds the new revision     |
 | its row                                | a delete, and the admission of a pending instance          |
@@ -30,7 +31,7 @@ from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.records import discs, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instance_queries import watches
+from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.admission import Busy, Charge
@@ -113,7 +114,15 @@ class _NotWritten(Exception):
 
 
 def update(
-    db: Database, uuid: str, namespace: str, wanted: InstanceUpdate, *, with_rules: bool, by: str, reset_id: str = ""
+    db: Database,
+    uuid: str,
+    namespace: str,
+    wanted: InstanceUpdate,
+    *,
+    with_rules: bool,
+    by: str,
+    reset_id: str = "",
+    unique_name: bool = False,
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
 
@@ -122,7 +131,9 @@ def update(
 
     def work(conn: Connection) -> UpdateResult:
         node_ids = _lock_nodes(conn, uuid)
-        if wanted.name or wanted.names_interfaces:
+        if wanted.name and unique_name:
+            namespaces.TOUCH.run(conn, name=namespace)
+        elif wanted.name or wanted.names_interfaces:
             namespaces.HOLD.first(conn, name=namespace)
         seen = instances.get(conn, uuid) if wanted.names_interfaces else None
         interfaces = None if seen is None else interface_changes.reserve(conn, seen, wanted)
@@ -130,6 +141,8 @@ def update(
         if seen is not None and seen.request != before.request:
             raise Rollback(Outdated("instance"))
         result = _changed(before, wanted, interfaces, reset_id)
+        if unique_name and "name" in result.changed:
+            instance_names.require_free(conn, namespace, wanted.name)
         if any(name in InterfaceUpdate.model_fields for name in result.changed):
             interface_changes.require_changeable(conn, before, result.after.request, charges=len(held))
         if "protected" in result.changed and result.after.protected:

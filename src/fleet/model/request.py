@@ -50,6 +50,7 @@ from fleet.model.stored_request import StoredRequest
 from fleet.model.supply import Need
 from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, Cdroms, VirtualHardware
 
+DEFAULT_NAME = "instance"
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
 METADATA_BYTES_MAX = 64 * 1024
@@ -190,7 +191,7 @@ class Placement(StrictModel):
 class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""
 
-    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = "instance"
+    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = DEFAULT_NAME
     namespace: Annotated[Name | None, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = None
     cpus: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(ge=1, le=CPUS_MAX)
     memory_mb: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
@@ -313,7 +314,7 @@ class InstanceRequest(StrictModel):
         default=False, exclude=True, description="Move other instances if needed; admin only"
     )
     unique_name: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = Field(
-        default=False, exclude=True, description="Refuse a name that the namespace already uses"
+        default=False, exclude=True, description="Refuse a name that the namespace already uses, as `UNIQUE_NAMES` does"
     )
     external: Annotated[bool, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = Field(
         default=False, description="Only reserve capacity: the caller creates the machine"

@@ -68,7 +68,7 @@ async def take_over_instance(
 
     def preview() -> Response:
         adopted, successor = checked(ctx, takeover, body.instance)
-        explanation = explain(ctx, adopted.namespace, successor)
+        explanation = explain(ctx, adopted.namespace, successor, is_name_checked=True)
         placement = explanation.as_dict(NODES_SHOWN_MAX)
         if brief := brief_of(explanation.decision):
             placement["brief"] = brief._asdict()

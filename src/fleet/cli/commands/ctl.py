@@ -63,6 +63,7 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
     with open_database(config) as database:
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
+        time.sleep(cluster_config.settle_seconds(database, entry))
         cli.output.record(cluster_config.shown(entry))
         for warning in cluster_config.warnings_after(database, entry):
             warn(warning)

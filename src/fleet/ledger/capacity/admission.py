@@ -237,8 +237,8 @@ def _with_name_and_addresses(conn: Connection, plan: Plan, admission: Admission)
         takeovers.set_aside(conn, plan.takeover, new)
     elif new is not None and new.request.identity is not None:
         identities.reserve(conn, new)
-    if new is not None and new.request.unique_name:
-        instance_names.reserve(conn, new.namespace, new.request.name)
+    if plan.instance is not None and plan.instance.request.unique_name:  # an adoption can ask for that too
+        instance_names.reserve(conn, plan.instance.namespace, plan.instance.request.name)
     (admission,) = _with_addresses(Batch(conn), [admission])
     if new is not None:
         original = plan.takeover.uuid if plan.takeover else None

@@ -206,7 +206,8 @@ class Harness:
 
     def create_instance(self, namespace: str, outcome: str = "201") -> Any:
         self._sleep(0)
-        task = Arrival(next(self._indexes), 0, InstanceShape("", *INSTANCE), name="exercise", namespace=namespace)
+        index = next(self._indexes)
+        task = Arrival(index, 0, InstanceShape("", *INSTANCE), name=f"exercise-{index}", namespace=namespace)
         answer = in_real_time(self._driver.create(task)).detail
         expect_outcome(f"create of an instance in {namespace}", answer, outcome)
         return answer.body

@@ -15,13 +15,14 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import discs, images, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
 from fleet.model import disk_identity, present_hardware
 from fleet.model.admission import Admitted
 from fleet.model.arch import effective_arch
 from fleet.model.data_disks import as_stored
 from fleet.model.domain import Domain
-from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
+from fleet.model.errors import Conflict, InvalidRequest, NameTaken, NoSuch, NotFound
 from fleet.model.gpu_report import Unit
 from fleet.model.guest_address import valid_macs
 from fleet.model.image import Firmware, Image, ImageFormat, without_file
@@ -57,11 +58,19 @@ def adopt(
     if not is_name(name):
         problem = f"the domain's name {name!r} cannot name an instance; give another with --name"
         raise InvalidRequest(problem, errors=[{"field": "name", "message": problem}])
+    unique_name = ctx.configuration().unique_names
+    if unique_name:  # before the node marks the domain; the ledger checks again under its lock
+        try:
+            instance_names.require_free(ctx.database, namespace, name)
+        except NameTaken as error:
+            remedy = f"give another: fleet instance adopt {node.name} {domain.uuid} --name NAME"
+            raise NameTaken(f"{error.detail}; {remedy}", **error.extra) from None
     was_foreign = not domain.owned
     if was_foreign:
         metadata = {"uuid": domain.uuid, "name": name, "namespace": namespace}
         domain = _named(ask_whole_domains(ctx, node.node_id, node.name, adopt=metadata), domain.uuid, node)
-    return record_instance(ctx, node, replace(domain, name=name), namespace, by, was_foreign=was_foreign)
+    named = replace(domain, name=name)
+    return record_instance(ctx, node, named, namespace, by, was_foreign=was_foreign, unique_name=unique_name)
 
 
 def _named(domains: list[Domain], wanted: str, node: NodeView) -> Domain:
@@ -113,7 +122,14 @@ def _facts_of(domain: Domain) -> dict[str, Any]:
 
 
 def record_instance(
-    ctx: NodeAccess, node: NodeView, domain: Domain, namespace: str, by: str, *, was_foreign: bool = False
+    ctx: NodeAccess,
+    node: NodeView,
+    domain: Domain,
+    namespace: str,
+    by: str,
+    *,
+    was_foreign: bool = False,
+    unique_name: bool = False,
 ) -> InstanceView:
     """Write the instance and the charge of a domain that is marked as fleet's."""
     db = ctx.database
@@ -124,7 +140,7 @@ def record_instance(
     gpu_uuids = domain.gpu_uuids or tuple(passed)
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
-    body = {**size, **domain.request, "name": domain.name, "namespace": namespace}
+    body = {**size, **domain.request, "name": domain.name, "namespace": namespace, "unique_name": unique_name}
     body["pool"] = domain.pool
     body["data_disks"] = as_stored(found_disks.of_domain(domain))  # the record can be ahead of the domain, or behind it
     request = PlacementRequest.model_validate(found_hardware.with_hardware(body, domain.hardware))

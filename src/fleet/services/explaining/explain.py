@@ -16,7 +16,7 @@ from fleet.model.errors import Conflict, FleetError, NeedsStop, RangeFull
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.lifecycle import OperationKind
 from fleet.model.neighbour_rules import warnings_of
-from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.model.request import DEFAULT_NAME, InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.choice import as_tried
 from fleet.placement.explain.counterfactuals import Remedy, search
@@ -62,12 +62,15 @@ class Explanation:
         return form if self.remedies is None else {**form, "remedies": [remedy.as_dict() for remedy in self.remedies]}
 
 
-def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
+def explain(
+    ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None, is_name_checked: bool = False
+) -> Explanation:
     """Explain a create. Every stage checks every node."""
     request = drop_zero_amounts(ctx.database, request)
     ctx.configuration.follow_networks()
     request = joining.resolved(ctx, namespace, request)
-    if request.unique_name:
+    is_named = request.name != DEFAULT_NAME  # a question about capacity names no instance
+    if not is_name_checked and (request.unique_name or (is_named and ctx.configuration().unique_names)):
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     completed, image = with_image(ctx, namespace, request)

@@ -1,7 +1,10 @@
-"""Keeps a name unique in its namespace, for a request that asks for that.
+"""Keeps a name unique in its namespace, for a request that asks for that, and for all under UNIQUE_NAMES.
 
 Every transaction that gives an instance a name holds its namespace's row with a shared lock. One that needs a unique
 name locks the row exclusively, so it sees every name that was given before it, also by a request that did not ask.
+
+There is no unique index, because twins are legal: those from before the setting stay, and the recovery of a ledger
+records each guest under the name that its domain has.
 """
 
 from collections.abc import Collection, Sequence
@@ -12,14 +15,19 @@ from fleet.ledger.db.statements import Batch, Source, Sql
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import NewInstance
 from fleet.model.errors import NameTaken
+from fleet.model.lifecycle import InstanceState
 
 HOLDER = Sql("""
-    SELECT uuid FROM instances
+    SELECT uuid, state FROM instances
     WHERE namespace = :namespace AND name = :name AND state <> 'deleted' [AND uuid <> :besides] LIMIT 1
 """)
 TAKEN = Sql("""
     SELECT DISTINCT namespace, name FROM instances
     WHERE namespace IN :namespaces AND name IN :names AND state <> 'deleted'
+""")
+TWINS = Sql("""
+    SELECT namespace, name FROM instances WHERE state <> 'deleted'
+    GROUP BY namespace, name HAVING COUNT(*) > 1 ORDER BY namespace, name LIMIT :limit
 """)
 
 QualifiedName = tuple[str, str]  # namespace and name
@@ -32,9 +40,13 @@ def holder(source: Source, namespace: str, name: str, besides: str | None = None
 
 
 def require_free(source: Source, namespace: str, name: str, besides: str | None = None) -> None:
-    uuid = holder(source, namespace, name, besides)
-    if uuid is not None:
-        raise NameTaken(f"namespace {namespace} already has an instance named {name} ({uuid})", instance_uuid=uuid)
+    found = HOLDER.first(source, namespace=namespace, name=name, besides=besides)
+    if found is None:
+        return
+    problem = f"namespace {namespace} already has an instance named {name} ({found['uuid']})"
+    if found["state"] == InstanceState.DELETING:
+        problem += ", until its delete has ended"
+    raise NameTaken(problem, instance_uuid=found["uuid"])
 
 
 def reserve(conn: Connection, namespace: str, name: str) -> None:
@@ -47,6 +59,11 @@ def taken(source: Source, names: Collection[QualifiedName]) -> set[QualifiedName
     """Return the names that an instance has."""
     rows = TAKEN.all(source, **_lists(names)) if names else []
     return {(row["namespace"], row["name"]) for row in rows}.intersection(names)
+
+
+def twins(source: Source, limit: int) -> list[QualifiedName]:
+    """Return the names that several instances have."""
+    return [(row["namespace"], row["name"]) for row in TWINS.all(source, limit=limit)]
 
 
 def reserve_all(batch: Batch, creates: Sequence[NewInstance]) -> bool:

@@ -76,10 +76,19 @@ def update_instance(
     _require_able_worker(db, instance, wanted)
     if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
         surveys.doubt(db, uuid)
-    with_rules = ctx.configuration().enforces_rules
+    config = ctx.configuration()
     reset_id = ctx.new_uuid() if wanted.reset_variables else ""
     for attempt in range(TRIES_MAX):
-        result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by, reset_id=reset_id)
+        result = updates.update(
+            db,
+            uuid,
+            instance.namespace,
+            wanted,
+            with_rules=config.enforces_rules,
+            by=by,
+            reset_id=reset_id,
+            unique_name=config.unique_names,
+        )
         if isinstance(result, UpdateResult):
             break
         ctx.sleep(ctx.uniform(0, PAUSE_SECONDS * 2**attempt))

@@ -24,6 +24,7 @@ from fleet.services.operations.creation.new_instance import (
     Creation,
     finish,
     image_of,
+    needs_unique_name,
     placement_request,
     prepare,
     with_defaults,
@@ -109,14 +110,14 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
     creations = {}
     image_named = cache(partial(image_of, ctx))
     used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
-    unique_names = [(namespace, request.name) for namespace, request, _ in creates if request.unique_name]
+    unique_names = [(namespace, request.name) for namespace, request, _ in creates if needs_unique_name(ctx, request)]
     used_names = instance_names.taken(ctx.database, unique_names)
     for at, (namespace, request, key) in enumerate(creates):
         if key is not None:
             if (key.namespace, key.key) in used_keys:
                 continue
             used_keys.add((key.namespace, key.key))
-        if request.unique_name and (namespace, request.name) in used_names:
+        if needs_unique_name(ctx, request) and (namespace, request.name) in used_names:
             continue
         used_names.add((namespace, request.name))
         with _SkipOnError():

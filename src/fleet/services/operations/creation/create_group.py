@@ -40,6 +40,7 @@ from fleet.services.operations.creation.new_instance import (
     Created,
     Creation,
     finish,
+    needs_unique_name,
     prepare,
     replayed,
     with_ids,
@@ -233,7 +234,7 @@ def _name_warnings(ctx: Context, namespace: str, request: GroupRequest) -> list[
     names = [name for name in request.names if (namespace, name) in taken]
     if not names:
         return []
-    if request.instance.unique_name:
+    if needs_unique_name(ctx, request.instance):
         instance_names.require_free(ctx.database, namespace, names[0])
     return [f"other instances are called {abbreviate(names)} too, so commands need a uuid in place of such a name"]
 

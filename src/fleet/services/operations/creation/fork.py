@@ -21,7 +21,7 @@ from fleet.model.admission import Admitted
 from fleet.model.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.errors import Conflict, Forbidden, NotFound
+from fleet.model.errors import Conflict, Forbidden, NameTaken, NotFound
 from fleet.model.features import Feature
 from fleet.model.instance_group import tags_outside_group
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
@@ -122,7 +122,10 @@ def fork(
             reserved = reserved.model_copy(update={"cdroms": names})
         reserved = _with_limits(ctx, source, reserved)
         _require_open_default(ctx, source)
-        new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
+        try:
+            new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
+        except NameTaken as error:  # the user may not have chosen this name
+            raise NameTaken(f"{error.detail}; give the fork another name", **error.extra) from None
 
         def make_plan(on: Candidate) -> Plan:
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)

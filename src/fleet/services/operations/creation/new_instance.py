@@ -169,10 +169,16 @@ def prepare(
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
+    if needs_unique_name(ctx, request):
+        request = request.model_copy(update={"unique_name": True})
     # The ledger checks the name under a lock, but a full fleet would refuse before that.
     if request.unique_name and not is_name_checked:
         instance_names.require_free(ctx.database, namespace, request.name)
     return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, **further)
+
+
+def needs_unique_name(ctx: Context, request: InstanceRequest) -> bool:
+    return request.unique_name or ctx.configuration().unique_names
 
 
 def with_ids(

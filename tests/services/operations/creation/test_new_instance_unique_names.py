@@ -1,0 +1,256 @@
+"""UNIQUE_NAMES, in each way in which an instance gets a name."""
+
+from dataclasses import replace
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.records import instances
+from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.instance_queries import instance_names
+from fleet.model.domain import Domain, DomainState
+from fleet.model.errors import NameTaken
+from fleet.model.instance_group import GroupRequest
+from fleet.model.request import InstanceRequest
+from fleet.services.access.authentication import Caller
+from fleet.services.audit import domain_audit, ledger_rebuild
+from fleet.services.audit.adopt import adopt
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.explaining.explain import explain
+from fleet.services.operations.creation.create import Created, create_instance
+from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.creation.create_group import create_group, preview_group
+from fleet.services.operations.creation.fork import fork, fork_request
+from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.runtime import cluster_config
+from fleet.services.tasks import make_room
+from tests.support.api.api_client import client_for
+from tests.support.ledger.fleet_setup import NAMESPACE, assert_exact, rows
+from tests.support.rigs.attempts import finish_operations
+from tests.support.services import rule_setup
+from tests.support.services.placement_setup import context, create, created, node, overtaken
+from tests.support.services.takeover_setup import MAIL, OLD, Site
+from tests.support.services.update_setup import update
+
+TAKEN = "web-1"
+SIZE = {"cpus": 1, "memory_mb": 64}
+REQUEST = InstanceRequest(name=TAKEN, **SIZE)
+GROUP = GroupRequest.model_validate({"instance": {"name": "web", **SIZE}, "count": 2})
+FOREIGN = Domain(
+    uuid="11111111-2222-4333-8444-555555555555",
+    name=TAKEN,
+    state=DomainState.RUNNING,
+    vcpus=1,
+    memory_mb=64,
+    disk_gb=1,
+    owned=False,
+)
+
+
+def switch_on(ctx):
+    entry = cluster_config.put(ctx.database, "UNIQUE_NAMES", "true", by="test")
+    ctx.configuration.forget()
+    return entry
+
+
+def names(db):
+    return sorted(row["name"] for row in rows(db, "SELECT name FROM instances WHERE state <> 'deleted'"))
+
+
+@pytest.fixture
+def site(db, tmp_path):
+    site = Site(db, tmp_path)
+    switch_on(site.ctx)
+    return site
+
+
+@pytest.fixture
+def source(site):
+    uuid = created(site.ctx, name="source", disk_gb=1).uuid
+    finish_operations(site.db, site.worker, uuid)
+    return instances.get(site.db, uuid)
+
+
+WAYS = {
+    "create": lambda ctx, _: create_instance(ctx, NAMESPACE, REQUEST),
+    "external": lambda ctx, _: create(ctx, name=TAKEN, external=True),
+    "pending": lambda ctx, _: create(ctx, name=TAKEN, cpus=1000, wait_for_capacity_seconds=60),
+    "make room": lambda ctx, _: make_room.create(ctx, NAMESPACE, REQUEST),
+    "group": lambda ctx, _: create_group(ctx, NAMESPACE, GROUP),
+    "fork": lambda ctx, source: fork(ctx, source.uuid, fork_request(source, TAKEN)),
+}
+DRY_RUNS = {
+    "create": lambda ctx: explain(ctx, NAMESPACE, REQUEST),
+    "group": lambda ctx: preview_group(ctx, NAMESPACE, GROUP),
+    "rename": lambda ctx: update(ctx, OLD, name=TAKEN, dry_run=True),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("is_late", [False, True], ids=["before", "after the decision"])
+def test_new_instance_does_not_get_a_taken_name(site, source, way, is_late):
+    def take_name():
+        created(site.ctx, name=TAKEN)
+
+    ctx = site.ctx
+    if is_late:
+        ctx = overtaken(ctx, take_name)
+    else:
+        take_name()
+
+    with pytest.raises(NameTaken):
+        WAYS[way](ctx, source)
+
+    assert names(site.db) == ["mail", "source", TAKEN]
+    assert_exact(site.db)
+
+
+@pytest.mark.parametrize("way", DRY_RUNS)
+def test_dry_run_foresees_the_refusal(site, way):
+    created(site.ctx, name=TAKEN)
+
+    with pytest.raises(NameTaken):
+        DRY_RUNS[way](site.ctx)
+
+
+def test_question_without_a_name_is_answered(site):
+    created(site.ctx)
+
+    assert not explain(site.ctx, NAMESPACE, InstanceRequest(**SIZE)).decision.refused
+
+
+def test_batch_admits_a_name_once_in_each_namespace(site):
+    namespaces.ensure(site.db, "other")
+    creates = [WaitingCreate(namespace, REQUEST) for namespace in (NAMESPACE, "other", NAMESPACE)]
+
+    first, of_other, second = create_batch(site.ctx, creates)
+
+    assert [type(first), type(of_other)] == [Created, Created]
+    with pytest.raises(NameTaken):
+        second()
+
+
+def test_shakenfist_create_is_refused_too(site):
+    created(site.ctx, name=TAKEN)
+    client = client_for(site.ctx, lambda: Caller(namespace=NAMESPACE, key="test"))
+
+    response = client.post("/sf/instances", json={"name": TAKEN, "cpus": 1, "memory": 64, "disk": [{"size": 1}]})
+
+    assert (response.status_code, TAKEN in response.text) == (409, True), response.text
+
+
+@pytest.mark.parametrize("is_overlapping", [False, True])
+def test_retry_with_its_key_gets_the_first_answer(site, is_overlapping):
+    key = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
+    answers = []
+
+    def send(ctx=site.ctx):
+        answers.append(create_instance(ctx, NAMESPACE, REQUEST, key).uuid)
+
+    if is_overlapping:
+        send(overtaken(site.ctx, send))
+    else:
+        send()
+        send()
+
+    assert answers == [instance_names.holder(site.db, NAMESPACE, TAKEN)] * 2
+
+
+def test_name_is_free_when_the_delete_has_ended(site, source):
+    delete_instance(site.ctx, source.uuid, None)
+    with pytest.raises(NameTaken, match="until its delete has ended"):
+        update(site.ctx, OLD, name=source.name)
+
+    finish_operations(site.db, site.worker, source.uuid)
+
+    assert update(site.ctx, OLD, name=source.name).changed == ["name"]
+
+
+def test_adoption_is_refused_before_the_domain_is_marked(site):
+    created(site.ctx, name=TAKEN)
+    site.driver.put(FOREIGN)
+
+    with pytest.raises(NameTaken, match="--name NAME"):
+        adopt(site.ctx, "a", TAKEN, namespace=NAMESPACE)
+
+    assert [domain.owned for domain in site.driver.domains() if domain.uuid == FOREIGN.uuid] == [False]
+
+
+def test_adoption_that_loses_its_name_meanwhile_can_be_repeated_with_another(site):
+    site.driver.put(FOREIGN)
+
+    def ask(node_id, question):
+        if question.get("adopt"):
+            created(site.ctx, name=TAKEN)
+        return site.ctx.ask(node_id, question)
+
+    with pytest.raises(NameTaken):
+        adopt(replace(site.ctx, ask=ask), "a", TAKEN, namespace=NAMESPACE)
+    adopt(site.ctx, "a", FOREIGN.uuid, name="old", namespace=NAMESPACE)
+
+    assert names(site.db) == ["mail", "old", TAKEN]
+
+
+def test_successor_of_an_adopted_guest_gets_its_name(site):
+    client = client_for(site.ctx, lambda: Caller(namespace="system", key="test"))
+    body = {"instance": MAIL, "last_start": site.takeover().last_start, "dry_run": True}
+
+    assert client.post(f"/instances/{OLD}/takeover", json=body).status_code == 200
+    site.replaced()
+    assert names(site.db) == ["mail", "mail-adopted"]
+
+
+def test_rebuild_of_the_ledger_leaves_no_guest_out_for_its_name(site):
+    site.driver.put(replace(FOREIGN, name="mail", owned=True, request={"namespace": NAMESPACE}))
+
+    list(ledger_rebuild.rebuild(site.ctx, domain_audit.audit(site.ctx), "test", dry_run=False))
+
+    assert names(site.db) == ["mail", "mail"]
+
+
+def test_twins_from_before_are_named_and_stay_usable(db):
+    ctx = context(db)
+    node(db, ctx, "a")
+    first, second = (created(ctx, name=TAKEN).uuid for _ in range(2))
+    created(ctx, name="single")
+
+    (warning,) = cluster_config.warnings_after(db, switch_on(ctx))
+
+    assert f"{NAMESPACE}/{TAKEN}" in warning
+    assert update(ctx, first, name=TAKEN, tags={"a": "b"}).changed == ["tags"]
+    assert update(ctx, second, name="web-2").changed == ["name"]
+    with pytest.raises(NameTaken):
+        update(ctx, second, name=TAKEN)
+    assert [blocker.name for blocker in blockers(db, "r0027")] == ["UNIQUE_NAMES"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_locked", [True, False], ids=["locked", "control without the lock"])
+def test_one_of_three_renames_and_three_creates_gets_the_name(maria, mariadb_ledger_url, monkeypatch, is_locked):
+    ctx = context(maria)
+    for number in range(6):
+        node(maria, ctx, f"n{number}")
+    renamed = [created(ctx, name=f"old-{number}", placement={"node": f"n{number}"}).uuid for number in range(3)]
+    switch_on(ctx)
+    if not is_locked:
+        monkeypatch.setattr(namespaces, "TOUCH", namespaces.HOLD)
+
+    def race(racers, name):
+        def racer(own, number):
+            try:
+                if number < len(renamed):
+                    own.fault("place_after_decide")  # where the creates meet
+                    update(own, renamed[number], name=name)
+                else:
+                    create(own, name=name, placement={"node": f"n{number}"})
+            except NameTaken:
+                return
+
+        racers.run(racer)
+        return names(maria).count(name)
+
+    with rule_setup.racing(mariadb_ledger_url, 6) as racers:
+        if is_locked:
+            assert [race(racers, f"web-{number}") for number in range(10)] == [1] * 10
+        else:
+            assert any(race(racers, f"web-{number}") > 1 for number in range(200))
