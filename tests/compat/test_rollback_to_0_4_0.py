@@ -46,6 +46,16 @@ def use_and_leave_notes(fleet: Installation) -> None:
     fleet.finish("PATCH", "/instances/before", notes="")
 
 
+def use_and_leave_guards(fleet: Installation) -> None:
+    keys = ("CONFIRM_DATA_LOSS", "UNIQUE_NAMES")
+    for key in keys:
+        fleet.call("PUT", f"/admin/config/{key}", value=True)
+    assert in_use(fleet) == {"questions before a loss of data", "unique names"}
+
+    for key in keys:
+        fleet.call("DELETE", f"/admin/config/{key}")
+
+
 @from_releases(FIFTH)
 def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation) -> None:
     rig = fleet.rig
@@ -55,7 +65,7 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
     migrate.migrate(rig.db)
     fleet.restart("reconciler", "api", "resources", *NODES)
 
-    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack, use_and_leave_notes):
+    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack, use_and_leave_notes, use_and_leave_guards):
         step(fleet)
         assert in_use(fleet) == set()
     # None of this blocks, so the earlier release must cope with what it stores.

@@ -142,6 +142,7 @@ class ClusterConfig(ReservationKeys):
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
     strict_names: bool = key("false", FLAG, "the admin's bare name never means an instance or snapshot of a tenant")
     unique_names: bool = key("false", FLAG, "refuse to give an instance a name that its namespace has already")
+    confirm_data_loss: bool = key("false", FLAG, "on a terminal, commands ask before they destroy disks or snapshots")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
     usage_retention_days: int | str = key(
         "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"

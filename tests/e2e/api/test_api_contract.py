@@ -66,6 +66,7 @@ def test_scenario_responses_match_documented_schemas(
     step("PATCH", "/snapshot-policy", {"every_seconds": 86_400, "window": "01:00-05:00"}, query=f"?namespace={ns}")
     step("GET", "/snapshot-policies")
     step("GET", "/snapshot-coverage")
+    step("GET", "/client-settings")
     step("DELETE", "/snapshot-policy", status=204, query=f"?namespace={ns}")
     step("GET", "/snapshot-policy", status=404)
     shape = {"name": "web", "namespace": ns, "cpus": 1, "memory_mb": 64, "disk_gb": 1, "tags": ["a", "b"]}

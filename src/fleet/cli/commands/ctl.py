@@ -19,12 +19,14 @@ from typer import Argument, Context, Exit, Option
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion import instance_option, node_option
+from fleet.cli.data_loss import Yes
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
 from fleet.cli.ledger_access import open_database, operator
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, console, note, plain, warn
+from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
@@ -362,6 +364,7 @@ def audit_domains(
     delete: Annotated[str | None, Option(metavar="DOMAIN", help="Delete this domain, which has no charge")] = None,
     release: Annotated[str | None, instance_option("Release the charge of this instance, which has no domain")] = None,
     correct_size: Annotated[str | None, instance_option("Charge this instance for its real disk and hardware")] = None,
+    yes: Yes = False,
     config: Config = None,
 ) -> None:
     """List domains without a charge, charges without a domain and false disk sizes or hardware, or repair one.
@@ -392,6 +395,9 @@ def audit_domains(
                 domain_repairs.release_charge(context, one, operator())
                 done = {"result": "released"}
             else:
+                if not yes and has_terminal() and context.configuration().confirm_data_loss:
+                    loss = f"this deletes domain {one.name} on node {one.node.name}, and the disks that only it uses"
+                    confirm_loss(loss, "Delete it?")
                 clean = domain_repairs.delete_domain(context, found, one, operator())
                 done = {"result": "deleting", "disks": "kept" if clean.step else "deleted", "operation_id": clean.uuid}
             cli.output.record({"node": one.node.name, "uuid": one.uuid, "name": one.name, **done})

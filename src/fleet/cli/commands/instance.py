@@ -1,9 +1,10 @@
 """`fleet instance`."""
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
@@ -17,6 +18,7 @@ from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
 from fleet.cli.commands.ssh import ssh
 from fleet.cli.console_log import print_log
+from fleet.cli.data_loss import Yes, confirm_deletes, confirm_fewer_snapshots, must_ask
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
@@ -47,6 +49,9 @@ from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 from fleet.names import qualified
+
+if TYPE_CHECKING:
+    from fleet.client import Instance as InstanceRecord
 
 app = CommandGroup()
 app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of an instance.")
@@ -226,11 +231,17 @@ def update(
     force: Annotated[bool, Option("--force", help="Go ahead even if it breaks a constraint")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
     exit_code: ExitCode = False,
+    yes: Yes = False,
 ) -> None:
     """Change its name, notes, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
-    path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)
+    keep = body.get("snapshot_keep")
+    path = instance_path(cli, instance, question="Let its older snapshots go?" if keep and not yes else None)
+    if keep and not dry_run and must_ask(cli, yes=yes):
+        found = cli.api.get(path)
+        if keep < found["snapshot_keep"]:
+            confirm_fewer_snapshots(qualified(found["namespace"], found["name"]), keep)
     if options.tags_without_value:
         options.require_no_lost_value(cli.api.get(path)["tags"])
     if "fixed_addresses" in body:
@@ -278,7 +289,7 @@ def delete(
     *,
     instances: OptionalInstances = None,
     tags: TagOptions,
-    yes: Annotated[bool, Option("--yes", help="With --tag: do not ask")] = False,
+    yes: Annotated[bool, Option("--yes", help="Do not ask; with --tag, required without a terminal")] = False,
     waiting: WaitOptions,
     delete_disks: Annotated[bool, Option("--delete-disks", help="Also delete the disks of adopted guests")] = False,
 ) -> None:
@@ -286,13 +297,15 @@ def delete(
     tagged = tags.select(cli, has_names=bool(instances), with_deleting=True)
     if tagged and not yes:
         confirm_delete(tagged)
+    asks = not tagged and must_ask(cli, yes=yes)
     _change(
         cli,
         instances or tagged,
         waiting,
         "?delete_disks=true" if delete_disks else "",
         method="DELETE",
-        question="Delete it with its disks?",
+        question=None if yes else "Delete it with its disks?",
+        confirm=partial(confirm_deletes, with_adopted_disks=delete_disks) if asks else None,
     )
 
 
@@ -383,7 +396,7 @@ def restore(
     instance: Instance,
     waiting: WaitOptions,
     snapshot: Annotated[str, Option(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)],
-    yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
+    yes: Yes = False,
     disk: Annotated[
         list[str] | None, Option(metavar="NAME", help="Restore only this disk; repeatable. The root disk is `root`")
     ] = None,
@@ -392,7 +405,9 @@ def restore(
     resolved = resolve_instance(cli, instance)
     snapshot = resolve_source(cli, snapshot)
     if not yes and has_terminal():
-        snapshot = _confirmed_snapshot(cli, instance, resolved, snapshot, disk)
+        target = cli.api.instances.get(resolved)
+        resolved = target.uuid
+        snapshot = _confirmed_snapshot(cli, instance, target, snapshot, disk)
     body: dict[str, Any] = {"snapshot": snapshot}
     if disk:  # compat(0.3.0): its API refuses the field
         body["disks"] = disk
@@ -407,18 +422,21 @@ app.command()(recreate)
 app.command("import", epilog=IMPORT_EXAMPLES)(import_instance)
 
 
-def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:
-    """Ask once if the snapshot is of another instance, or a bare name has led to another namespace.
+def _confirmed_snapshot(
+    cli: CliContext, typed: str, target: "InstanceRecord", snapshot: str, disks: list[str] | None
+) -> str:
+    """Ask once for the snapshot of another instance, a bare name of another namespace, or CONFIRM_DATA_LOSS.
 
     Return the snapshot's uuid, because its name may pass to another snapshot meanwhile.
     """
-    target = cli.api.instances.get(resolved)
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
     full_name = qualified(target.namespace, target.name)
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
         hint = f"its own snapshots: fleet snapshot list --instance {full_name}"
+    elif must_ask(cli, yes=False):
+        hint = ""
     elif typed == target.name and target.namespace != cli.namespace:
         hint = f"with the name {full_name}, fleet does not ask"
     else:
@@ -598,18 +616,26 @@ def _change(
     *,
     method: str = "POST",
     question: str | None = None,
+    confirm: Callable[[list[dict[str, Any]]], None] | None = None,
 ) -> None:
-    """Apply one action to each instance. A refusal does not stop the others."""
+    """Apply one action to each instance. A refusal does not stop the others. `confirm` gets all that were found."""
     names = list(dict.fromkeys(targets))
     tagged = targets if isinstance(targets, Mapping) else {}
     paths = {}
+    found = []
     accepted = {}
     errors: dict[str, Failure] = {}
     for name in names:  # all questions come before the first change
         try:
-            paths[name] = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
+            path = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
+            if confirm is not None:  # the name may pass to another instance while the user thinks
+                found.append(cli.api.get(path))
+                path = f"/instances/{found[-1]['uuid']}"
+            paths[name] = path
         except (CliRefusal, ApiError, UnexpectedResponse) as error:
             errors[name] = error
+    if confirm is not None:
+        confirm(found)
     instance = None
     is_booting = False
     for name, path in paths.items():

@@ -13,6 +13,7 @@ from typer import Argument, Exit, Option
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.task import Wait, report
+from fleet.cli.data_loss import Yes, must_ask
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
@@ -132,6 +133,15 @@ class EvacuateOptions:
 
     def __post_init__(self) -> None:
         require_dry_run(exit_code=self.exit_code, dry_run=self.dry_run)
+
+    @property
+    def losses(self) -> list[str]:
+        losses = []
+        if self.restore or self.snapshot:
+            losses.append("a restored instance loses what it has written since its snapshot")
+        if self.rebuild:
+            losses.append("a rebuilt instance loses all data on its local disks")
+        return losses
 
 
 @app.command("list")
@@ -409,7 +419,7 @@ def undrain(cli: CliContext, name: Name) -> None:
 
 
 @app.command()
-def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False) -> None:
+def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False, yes: Yes = False) -> None:
     """Restart a dead node's instances from shared storage. Others stay lost, unless restored or rebuilt."""
     if not (options.fenced or options.dry_run):
         remedy = f"power it off, then confirm that: fleet node evacuate {name} --fenced"
@@ -420,11 +430,14 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     if options.restore:  # compat(0.1.0): its API refuses the field
         body["restore"] = True
     if options.snapshot:
-        question = None if options.dry_run else "Give it the disks of that snapshot?"
+        question = None if options.dry_run or yes else "Give it the disks of that snapshot?"
         body["snapshots"] = {
             _instance_on(cli, name, instance, question): resolve_source(cli, snapshot)
             for instance, snapshot in _chosen_snapshots(options.snapshot).items()
         }
+    if options.losses and not options.dry_run and must_ask(cli, yes=yes):
+        loss = f"on node {name}, {'; '.join(options.losses)}. --dry-run lists the instances"
+        confirm_loss(loss, "Evacuate it?")
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")

@@ -5,12 +5,13 @@ from typing import Annotated, Final
 from typer import Argument, Option
 
 from fleet.cli.completion import instance_option, node_option
+from fleet.cli.data_loss import Yes, confirm_deletes, must_ask
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.model.lifecycle import OperationState
+from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
@@ -47,9 +48,14 @@ def show(cli: CliContext, uuid: Uuid) -> None:
 
 
 @app.command()
-def retry(cli: CliContext, uuid: Uuid) -> None:
+def retry(cli: CliContext, uuid: Uuid, yes: Yes = False) -> None:
     """Retry a failed operation, except a resize, a fork, a migration or an evacuation."""
-    cli.output.record(cli.api.request("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
+    path = f"/operations/{uuid_segment(uuid, 'operation')}"
+    if must_ask(cli, yes=yes):
+        operation = cli.api.get(path)
+        if operation["kind"] == OperationKind.DELETE:
+            confirm_deletes([cli.api.get(f"/instances/{operation['instance_uuid']}")], with_adopted_disks=True)
+    cli.output.record(cli.api.request("POST", f"{path}/retry"))
 
 
 @app.command()

@@ -8,11 +8,13 @@ from typer import Argument, Option
 
 from fleet.cli import completion, sizes, snapshot_verification
 from fleet.cli.commands import snapshot_policy
+from fleet.cli.data_loss import Yes, must_ask
 from fleet.cli.flags import CommandGroup
 from fleet.cli.names import find_snapshot, instance_path, split
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
+from fleet.cli.question import confirm_loss
 from fleet.cli.refusal_text import REFUSALS
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
@@ -23,6 +25,7 @@ from fleet.client.errors import reason
 from fleet.client.images import arch_of_file
 from fleet.client.snapshots import ROOT, ImportOptions, disk_of
 from fleet.model.image import Firmware
+from fleet.names import qualified
 
 app = CommandGroup()
 app.add_typer(snapshot_policy.app, name="policy", help="Take snapshots of all instances, in a nightly window.")
@@ -137,12 +140,15 @@ def verify(
 
 
 @app.command()
-def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
+def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None, yes: Yes = False) -> None:
     """Delete a snapshot, or cancel its import. Disks that were made from it do not need it.
 
     Files that later snapshots build on stay in the store, and count against the limits.
     """
-    found = find_snapshot(cli, snapshot, namespace, question="Delete it?")
+    asks = must_ask(cli, yes=yes)
+    found = find_snapshot(cli, snapshot, namespace, question=None if yes or asks else "Delete it?")
+    if asks:
+        confirm_loss(f"this destroys snapshot {qualified(found['namespace'], found['name'])}", "Delete it?")
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
         cli.output.text(f"snapshot {found['name']} is deleted")

@@ -1,15 +1,18 @@
 """`fleet snapshot policy` and `fleet snapshot coverage`."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any, Final
 
 from typer import Option
 
+from fleet.cli.data_loss import Yes, confirm_fewer_snapshots, must_ask
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
+from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.snapshot_coverage import Cover
 from fleet.model.timestamps import format_duration
@@ -33,6 +36,7 @@ def set_policy(
         str | None, Option(metavar="FROM-TO", help=f"When copies may begin, such as 01:00-05:00; or `{ANY_TIME}`")
     ] = None,
     zone: Annotated[str | None, Option(help="The window's time zone, such as Europe/Berlin; at first UTC")] = None,
+    yes: Yes = False,
 ) -> None:
     """Take snapshots of all instances without a schedule of their own, also future ones.
 
@@ -43,6 +47,10 @@ def set_policy(
         raise Misused("missing: something to set", "for example --every 24h --keep 7 --window 01:00-05:00")
     if window == ANY_TIME:
         body["window"] = None
+    if keep and must_ask(cli, yes=yes):
+        with suppress(NotFound):  # no policy has taken snapshots yet
+            if keep < cli.api.get("/snapshot-policy", namespace=namespace)["keep"]:
+                confirm_fewer_snapshots("each instance under this policy", keep)
     _show(cli, cli.api.request("PATCH", "/snapshot-policy", body, query={"namespace": namespace}))
 
 

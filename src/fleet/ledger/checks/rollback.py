@@ -75,6 +75,7 @@ FEATURES: Final = (
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
     _setting("r0034", "incremental snapshots", "INCREMENTAL_SNAPSHOTS", default="false"),
     _setting("r0035", "unique names", "UNIQUE_NAMES", default="false"),
+    _setting("r0035", "questions before a loss of data", "CONFIRM_DATA_LOSS", default="false"),
     _Feature(
         since="r0035",
         name="an ISO",  # an earlier release would take it for a raw disk

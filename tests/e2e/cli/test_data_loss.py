@@ -1,0 +1,149 @@
+"""CONFIRM_DATA_LOSS: which commands ask, and that nothing changes without a yes."""
+
+import io
+import sys
+from contextlib import closing
+
+import pytest
+
+from fleet.client import Client
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.db.database import Database
+from tests.support.api.cli_setup import created, room  # noqa: F401 - an autouse fixture
+from tests.support.ledger.fleet_setup import execute
+
+SETTING = "/admin/config/CONFIRM_DATA_LOSS"
+QUESTION = "[y/N]"
+SNAPSHOT = {"uuid": "1", "name": "nightly", "namespace": "system"}
+COMMANDS = (
+    "instance delete {name}",
+    "instance restore {name} --snapshot nightly",
+    "instance update {name} --snapshot-keep 2",
+    "snapshot delete nightly",
+    "snapshot policy set --keep 2",
+    "node evacuate cli --fenced --rebuild",
+    "node evacuate cli --fenced --restore",
+    "node evacuate cli --fenced --snapshot {name}=nightly",
+    "operation retry {failed_delete}",
+)
+
+
+class Keyboard(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture(autouse=True)
+def switched_on(admin):
+    admin.put(SETTING, {"value": True}).raise_for_status()
+
+
+@pytest.fixture
+def on_terminal(fleet, monkeypatch):
+    def command(words, answer="\n"):
+        with monkeypatch.context() as terminal:
+            terminal.setattr(sys, "stdin", Keyboard(answer))
+            terminal.setattr(sys.stderr, "isatty", lambda: True)
+            return fleet(*words.split())
+
+    return command
+
+
+@pytest.fixture
+def db(served):
+    with closing(Database(served.database_url)) as database:
+        yield database
+
+
+def state_of(fleet, instance):
+    return fleet("instance", "show", instance["uuid"], "--json").json["state"]
+
+
+class Sent(BaseException):
+    """The command has gone on to its change."""
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_change_is_sent_only_after_a_yes(fleet, admin, db, on_terminal, new_name, monkeypatch, *, command):
+    name = new_name("db")
+    instance = created(fleet, name=name)
+    execute(db, "UPDATE operations SET kind = 'delete', state = 'failed' WHERE uuid = :id", id=instance["operation_id"])
+    schedule = "JSON_SET(request, '$.snapshot_every_seconds', 3600)"
+    execute(db, f"UPDATE instances SET request = {schedule} WHERE uuid = :id", id=instance["uuid"])
+    admin.call("PATCH", "/snapshot-policy", {"every_seconds": 86_400, "keep": 7}).raise_for_status()
+    words = command.format(name=name, failed_delete=instance["operation_id"])
+    request = Client.request
+
+    def only_reads(client, method, path, *arguments, **options):
+        if method != "GET":
+            raise Sent
+        if path.startswith("/snapshots/"):  # this API has no worker that could take one
+            return SNAPSHOT | {"instance_uuid": instance["uuid"]}
+        return request(client, method, path, *arguments, **options)
+
+    monkeypatch.setattr(Client, "request", only_reads)
+
+    declined = on_terminal(words)
+    assert (declined.code, declined.err.count(QUESTION)) == (2, 1), declined
+    with pytest.raises(Sent):
+        on_terminal(words, "y\n")
+    with pytest.raises(Sent):
+        on_terminal(f"{words} --yes")
+    with pytest.raises(Sent):
+        fleet(*words.split())
+    admin.delete(SETTING).raise_for_status()
+    with pytest.raises(Sent):
+        on_terminal(words)
+
+
+def test_delete_asks_once_for_all_and_names_their_disks(fleet, on_terminal):
+    doomed = [created(fleet, name=name) for name in ("one", "two")]
+
+    declined = on_terminal("instance delete one two unknown")
+
+    assert declined.err.count(QUESTION) == 1
+    assert "system/two (creating) with all data on its disks: root (1 GiB)" in declined.err
+    assert [state_of(fleet, instance) for instance in doomed] == ["creating"] * 2
+
+
+def test_what_destroys_no_data_does_not_ask(fleet, on_terminal):
+    created(fleet, "--external", name="reserved")
+
+    for words in ("instance delete reserved", "node evacuate cli --rebuild --dry-run"):
+        assert QUESTION not in on_terminal(words).err
+
+
+def test_tenant_is_asked_and_deletes_only_what_it_has_confirmed(
+    served, fleet, admin, on_terminal, monkeypatch, tmp_path
+):
+    admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
+    (tmp_path / "key").write_text(admin.post("/auth/namespaces/shop/keys", {"name": "k"}).json()["key"])
+    first = created(fleet, name="shop/web")
+    second = created(fleet, name="shop/next")
+
+    def swap_names_and_agree(_question):
+        admin.call("PATCH", f"/instances/{first['uuid']}", {"name": "old"}).raise_for_status()
+        admin.call("PATCH", f"/instances/{second['uuid']}", {"name": "web"}).raise_for_status()
+        return True
+
+    monkeypatch.setattr("fleet.cli.question.agrees", swap_names_and_agree)
+
+    assert on_terminal("--as shop --key-file key instance delete web").code == 0
+    assert (state_of(fleet, first), state_of(fleet, second)) == ("deleting", "creating")
+
+
+def test_earlier_api_means_no_question(fleet, on_terminal, monkeypatch):
+    instance = created(fleet, name="early")
+    get = Client.get
+
+    def without_the_route(client, path, **query):
+        return get(client, path.replace("/client-settings", "/no-such-route"), **query)
+
+    monkeypatch.setattr(Client, "get", without_the_route)
+
+    assert on_terminal("instance delete early").code == 0
+    assert state_of(fleet, instance) == "deleting"
+
+
+def test_setting_blocks_a_rollback(db):
+    assert "CONFIRM_DATA_LOSS" in [blocker.name for blocker in blockers(db, "r0027")]
