@@ -188,7 +188,7 @@ class RealNode:
         if not self.is_hypervisor:
             return health
         pools = {
-            name: (pool.offline, pool.is_full, pool.is_nearly_full, pool.total_gb)
+            name: (pool.offline, pool.is_full, pool.is_nearly_full, pool.total_gb, pool.has_undeletable)
             for name, pool in self.read_pools().items()
         }
         guests = (_domain_set(self.hypervisor), self._poll_removed_folders())

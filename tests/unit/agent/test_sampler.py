@@ -57,6 +57,11 @@ def test_sample_names_the_pools_with_an_undeletable_leftover(tmp_path, monkeypat
     del pools["vms"]
     assert "undeletable_pools" not in node.measure("n1").metrics
 
+    pools["vms"] = PoolSample(has_undeletable=True)
+    before_purge = node.fingerprint("n1")
+    pools["vms"] = PoolSample()
+    assert node.fingerprint("n1") != before_purge
+
 
 def test_sample_names_the_networks_without_a_carrier(tmp_path):
     node = sampler.RealNode(
