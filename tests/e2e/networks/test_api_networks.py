@@ -38,3 +38,7 @@ def test_network_is_restricted_opened_and_filled(served, owner, admin, fleet, ne
         refused = fleet(*command)
         assert refused.code == 1, refused.err
         assert "1 of 1 addresses are in use" in " ".join((refused.out + refused.err).split())
+
+    ipv6 = ("--subnet", "2001:db8::/64", "--range", "2001:db8::10-2001:db8::20")
+    dual = fleet("network", "update", name, "--subnet", RANGE["subnet"], *ipv6)
+    assert "the change of subnet applies only to new interfaces" in dual.out + dual.err

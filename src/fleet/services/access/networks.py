@@ -73,7 +73,11 @@ def update(ctx: Context, caller: Caller, name: str, fields: Mapping[str, Any]) -
     if not (view.room and view.room.used and old.range):
         return view
     warnings = list(view.warnings)
-    kept = [field for field in ("subnet", "second_subnet", "filter") if getattr(old, field) != getattr(new, field)]
+    kept = []
+    if (old.subnet, old.second_subnet) != (new.subnet, new.second_subnet):
+        kept.append("subnet")
+    if old.filter != new.filter:
+        kept.append("filter")
     if kept:
         warnings.append(f"the change of {' and '.join(kept)} applies only to new interfaces")
     if old.gateways != new.gateways or old.dns != new.dns:
