@@ -102,7 +102,7 @@ def test_delete_asks_once_for_all_and_names_their_disks(fleet, on_terminal):
     declined = on_terminal("instance delete one two unknown")
 
     assert declined.err.count(QUESTION) == 1
-    assert "system/two (creating) with all data on its disks: root (1 GiB)" in declined.err
+    assert "this deletes two (creating) with all data on its disks: root (1 GiB)" in declined.err
     assert [state_of(fleet, instance) for instance in doomed] == ["creating"] * 2
 
 
