@@ -235,7 +235,11 @@ class InstanceSearch(Paging):
     name: Name | None = None
     uuid: list[UUID] = Field([], max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")
     namespace: Name | None = None
-    search: str = Field("", max_length=255, description="a part of the name, or a uuid prefix of 8+ characters")
+    search: str = Field(
+        "",
+        max_length=255,
+        description="a part of the name, an IP or MAC address or a part of one, or a uuid prefix of 8+ characters",
+    )
     tag: list[Annotated[str, Field(max_length=2000)]] = Field(
         [], max_length=TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"
     )

@@ -48,3 +48,24 @@ def test_search_matches_parts_of_names_and_all_given_tags(db):
     assert found(search=plan.instance.uuid[:8]) == {"db"}
     assert found(tags=[("role", None), ("canary", "")]) == {"Web-1"}
     assert found(search="%") == found("other", search="web") == found(search="db", tags=[("role", "web")]) == set()
+
+
+def test_search_finds_reported_and_reserved_addresses(db):
+    node_id = fleet_setup.node(db, cpus=8)
+    named = {"addresses": ["192.0.2.10/24"], "gateways": ["192.0.2.254"], "mac": "52:54:00:ab:cd:ef"}
+    requests = {"reports": {}, "named": {"networks": ["lan"], "fixed_addresses": {"lan": named}}, "v2.10": {}}
+    for name, fields in requests.items():
+        plan = fleet_setup.plan_of(fleet_setup.ask(node_id))
+        request = InstanceRequest(name=name, cpus=1, memory_mb=1, **fields)
+        fleet_setup.applied(db, replace(plan, instance=replace(plan.instance, request=request)))
+    report = json.dumps({"addresses": ["192.0.2.1", "2001:db8::50"], "ports": {"22": "127.0.0.1:40001"}})
+    fleet_setup.execute(db, "UPDATE instances SET guest = :report WHERE name = 'reports'", report=report)
+
+    def found(text, namespace=None):
+        return {view.name for view in instances.page(db, namespace, 10, search=text)[0]}
+
+    assert found("192.0.2.") == {"reports", "named"}
+    assert found("192.0.2.1") == found("2001:DB8:0::50") == found("2001:db8::") == found(":40001") == {"reports"}
+    assert found("192.0.2.10") == found("00:AB:CD:EF") == {"named"}
+    assert found("2.10") == {"named", "v2.10"}
+    assert found("192.0.2.254") == found("192.0.2.1", "other") == found("192") == set()

@@ -184,6 +184,14 @@ def test_search_for_a_rare_text_reads_each_name_once(reader: Reader, caller: str
     assert reads < names + instance_search.FEW
 
 
+@pytest.mark.parametrize("caller", CALLERS)
+def test_search_for_an_address_reads_each_instance_once(reader: Reader, caller: str) -> None:
+    response, reads = reader.get(caller, "/instances", search="203.0.113.77")
+
+    assert response.json()["items"] == []
+    assert reads < 3 * ROWS  # its entry in the index of states, its row, and a look at its reserved addresses
+
+
 def test_overview_reads_few_rows(reader: Reader) -> None:
     response, reads = reader.get("admin", "/admin/overview")
 

@@ -190,7 +190,7 @@ def list_instances(
     node: Annotated[str | None, completion.node_option("Only on this node")] = None,
     all_nodes: Annotated[bool, Option("--all", help="Ignore the selection of `fleet node use`")] = False,
     name: Annotated[str | None, Option(help="Only with this name", autocompletion=completion.instances)] = None,
-    search: Annotated[str | None, Option(help="Only if the name contains this, or the uuid starts with it")] = None,
+    search: Annotated[str | None, Option(help="A part of a name or an address, or the start of a uuid")] = None,
     tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="Only with this tag; repeatable")] = None,
     namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,

@@ -7,10 +7,15 @@
     else a node                                      the instances of that node
     else                                             the newest of each state, until the page is full
 
+Text that looks like an address is compared with each instance of the last two cases. No index has the addresses that
+guests report, and none would order by a part of one.
+
 The statements name their index. MariaDB would choose between them by estimates, and a wrong choice sorts the table.
 """
 
+import re
 from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
 from typing import Any, NamedTuple, TypedDict
 
 from fleet.ledger.db.database import Database
@@ -27,10 +32,15 @@ _HAS_TAG = """[AND EXISTS (SELECT 1 FROM instance_tags t WHERE t.instance_uuid =
     AND t.tag = :tag_# AND t.value = COALESCE(:value_#, t.value)) IS TRUE]"""  # IS TRUE: MariaDB makes no join of it
 _NAME_HAS_TEXT = "INSTR(LOWER(i.name), :search) > 0"
 _UUID_HAS_PREFIX = "i.uuid >= :uuid_prefix AND i.uuid < :after_uuid_prefix"
+_ADDRESS_PART = re.compile(r"[0-9.]*\.[0-9.]*|[0-9a-f.]*:[0-9a-f:.]*")  # IPv4; IPv6, MAC, or with a port
+_HAS_ADDRESS = """INSTR(LOWER(i.name), :address_text) > 0
+    OR INSTR(JSON_EXTRACT(i.guest, '$.addresses', '$.ports'), COALESCE(:quoted_address, :address_part)) > 0
+    OR EXISTS (SELECT 1 FROM instance_addresses a
+        WHERE a.instance_uuid = i.uuid AND (a.address = :address OR INSTR(a.address, :address_part) > 0))"""
 MATCHES = f"""
     [AND i.namespace = :namespace] [AND i.node_id = (SELECT id FROM nodes WHERE name = :node)] [AND i.name = :name]
     [AND {SHOWN_STATE} = :state] [AND i.state <> :hidden_state] [AND i.uuid IN :uuids]
-    [AND ({_NAME_HAS_TEXT} OR INSTR(i.uuid, :uuid_prefix) = 1)]
+    [AND ({_NAME_HAS_TEXT} OR INSTR(i.uuid, :uuid_prefix) = 1)] [AND ({_HAS_ADDRESS})]
     {each(_HAS_TAG, map(str, range(TAG_FILTERS_MAX)), " ")}
     [AND (i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))]
 """
@@ -69,7 +79,7 @@ class InstanceFilters(TypedDict, total=False):
     node: str | None
     name: str | None
     uuids: Sequence[str]
-    search: str  # a part of the name, or at least the first eight characters of the uuid; ignores case
+    search: str  # a part of the name or of an address, or at least the uuid's first eight characters; ignores case
     tags: Sequence[tuple[str, str | None]]  # all must match; None matches any value
 
 
@@ -80,11 +90,29 @@ def selection_of(namespace: str | None, cursor: Position | None, filters: Record
     values["hidden_state"] = None if values["state"] else "deleted"
     text = filters.get("search", "").strip().lower()
     values["search"] = text or None
+    values["address_text"] = None
+    if _ADDRESS_PART.fullmatch(text):
+        values["search"] = None
+        values |= _address_values(text)
     values["uuid_prefix"] = text if len(text) >= UUID_PREFIX_CHARACTERS_MIN else None
     tags = iter(filters.get("tags", ()))
     for number in range(TAG_FILTERS_MAX):
         values[f"tag_{number}"], values[f"value_{number}"] = next(tags, (None, None))
     return values
+
+
+def _address_values(text: str) -> dict[str, str | None]:
+    """A whole IP address finds only itself: 192.0.2.1 is no part of 192.0.2.10."""
+    try:
+        address = None if text.endswith("::") else str(ip_address(text))  # people mean a prefix by `2001:db8::`
+    except ValueError:
+        address = None
+    return {
+        "address_text": text,
+        "address": address,
+        "quoted_address": address and f'"{address}"',
+        "address_part": None if address else text,
+    }
 
 
 def positions(db: Database, selection: Record, limit: int) -> list[Position]:
