@@ -22,7 +22,6 @@ from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
-from fleet.cli.plain_words import in_plain_words
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
@@ -31,6 +30,7 @@ from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 from fleet.model.spelling import did_you_mean
 from fleet.names import SYSTEM
+from fleet.sentences.plain_words import in_plain_words
 
 COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),

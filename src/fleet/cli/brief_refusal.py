@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from fleet.cli.output import abridge, wrap
-from fleet.cli.plain_words import in_plain_words
 from fleet.client import Remedy
 from fleet.model.resources import noun_of
 from fleet.model.spelling import did_you_mean
+from fleet.sentences.plain_words import in_plain_words
 
 LINES_MAX: Final = 10
 WIDTH_MIN: Final = 72  # a narrower terminal gets more lines, so that it loses no remedy

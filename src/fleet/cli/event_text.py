@@ -1,4 +1,7 @@
-"""Event filters and event lines. The human format shortens long lists and rules; `--json` has everything."""
+"""Event filters and event lines.
+
+A terminal gets sentences. A pipe and `--verbose` get the stored fields, with long lists and rules shortened.
+"""
 
 import itertools
 from collections.abc import Mapping, Sequence
@@ -10,7 +13,7 @@ from typer import Option
 from fleet.cli.durations import age, duration_option
 from fleet.cli.flags import one_of
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Output, plain, printable
+from fleet.cli.output import GAP, Output, plain, printable
 from fleet.cli.session import CliContext
 from fleet.client.routes import without_none
 from fleet.model.timestamps import format_duration
@@ -18,6 +21,9 @@ from fleet.model.timestamps import format_duration
 ITEMS_SHOWN_MAX: Final = 8
 RULES_SHOWN_MAX: Final = 2
 LEVELS: Final = ("info", "warning", "error")
+IN_WORDS: Final = ("sentence", "routine")  # the fields that the API derives from the stored ones
+LEVEL_STYLES: Final = {"warning": "yellow", "error": "red"}
+CLOCK_CHARACTERS: Final = len("23:59:59")
 PLACED: Final = "instance placed"
 ROUTINE_STEPS: Final = (  # how their messages begin
     "started scheduling",
@@ -59,9 +65,33 @@ def show_events(cli: CliContext, path: str, options: EventOptions, default_limit
     events = events[:limit][::-1]
     shows_steps = cli.output.is_verbose or options.message or query.get("scheduling") or not cli.output.is_human
     shown = events if shows_steps else _without_placement_steps(events)
+    if cli.output.is_brief and not shows_steps:
+        shown = [event for event in shown if not _is_routine(event)]
     print_events(cli.output, shown)
     if len(shown) < len(events):
-        cli.output.text("The routine steps of placements are left out; --verbose shows them", style="dim")
+        routine = "Routine events" if cli.output.is_brief else "The routine steps of placements"
+        cli.output.text(f"{routine} are left out; --verbose shows them", style="dim")
+
+
+def sentence(event: Mapping[str, Any]) -> str:
+    """Prefer the API's words, which also cover the events of a later release. `fleet ctl` and 0.4.0 give none."""
+    if "sentence" in event:
+        return str(event["sentence"])
+    from fleet.sentences.events import sentence_of  # most commands print no event
+
+    return sentence_of(event["message"], event["payload"])
+
+
+def _is_routine(event: Mapping[str, Any]) -> bool:
+    if "routine" in event:
+        return bool(event["routine"])
+    from fleet.sentences.events import is_routine  # compat(0.4.0): its API does not say
+
+    return is_routine(event["level"], event["message"], event["payload"])
+
+
+def as_stored(event: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in event.items() if name not in IN_WORDS}
 
 
 def _without_placement_steps(events: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
@@ -73,18 +103,33 @@ def _without_placement_steps(events: Sequence[Mapping[str, Any]]) -> Sequence[Ma
 
 def print_events(output: Output, events: Sequence[Mapping[str, Any]]) -> None:
     if not output.is_human or not events:
-        output.listing(events, ("at", "level", "message", "payload"), title="events")
+        output.listing(list(map(as_stored, events)), ("at", "level", "message", "payload"), title="events")
         return
     for day, group in itertools.groupby(events, lambda event: event["at"].partition("T")[0]):
         output.text(f"{day} (UTC)", style="dim")
         for event in group:
-            time = event["at"].partition("T")[2].removesuffix("Z")
-            level = "" if event["level"] == "info" else f" [{event['level']}]"
-            payload = event["payload"]
-            # An empty list with a total is hidden or has expired, so "none" would be wrong.
-            shown = [name for name in payload if payload[name] or not payload.get(f"{name}_total")]
-            fields = "; ".join(_field(name, payload[name]) for name in shown)
-            output.text(printable(f"{time}{level} {event['message']}{': ' if fields else ''}{fields}", keep=""))
+            if output.is_brief:
+                _print_sentence(output, event)
+            else:
+                _print_fields(output, event)
+
+
+def _print_sentence(output: Output, event: Mapping[str, Any]) -> None:
+    time = event["at"].partition("T")[2][:CLOCK_CHARACTERS]
+    level = "" if event["level"] == "info" else f"[{event['level']}] "
+    by = f" (by {event['payload']['by']})" if event["payload"].get("by") else ""
+    line = printable(f"{time}{GAP}{level}{sentence(event)}{by}", keep="")
+    output.text(line, style=LEVEL_STYLES.get(event["level"], ""), hang=len(time + GAP))
+
+
+def _print_fields(output: Output, event: Mapping[str, Any]) -> None:
+    time = event["at"].partition("T")[2].removesuffix("Z")
+    level = "" if event["level"] == "info" else f" [{event['level']}]"
+    payload = event["payload"]
+    # An empty list with a total is hidden or has expired, so "none" would be wrong.
+    shown = [name for name in payload if payload[name] or not payload.get(f"{name}_total")]
+    fields = "; ".join(_field(name, payload[name]) for name in shown)
+    output.text(printable(f"{time}{level} {event['message']}{': ' if fields else ''}{fields}", keep=""))
 
 
 def describe_rule(value: Any) -> str:

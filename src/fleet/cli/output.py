@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from rich.cells import cell_len
 
 from fleet.cli.encodings import is_unicode
-from fleet.cli.plain_words import in_plain_words
+from fleet.sentences.plain_words import in_plain_words
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -277,6 +277,8 @@ class Event(Record):
     level: str
     message: str
     payload: dict[str, Any]
+    sentence: str | None = None  # compat(0.4.0): its API has neither this nor the next
+    routine: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

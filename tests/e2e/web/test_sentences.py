@@ -1,48 +1,14 @@
-"""The words for events, decisions and operations."""
+"""The words for decisions and operations."""
 
 import json
-import re
-from typing import Any
 
 import pytest
 
 from tests.e2e.web.steps import MARKUP, in_module
-from tests.support.api.event_page import KNOWN, WAIVED
 from tests.support.api.served import Served
 from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
-
-
-def sentences(page: Page, *events: tuple[str, dict[str, Any]]) -> list[str]:
-    given = json.dumps([{"message": message, "payload": payload} for message, payload in events])
-    return list(in_module(page, "sentences/events.js", f"{given}.map(module.eventSentence)"))
-
-
-def test_every_event_is_a_sentence_although_its_fields_are_hidden(served: Served, page: Page) -> None:
-    page.sign_in("system", served.admin_key)
-    events = [(message, {}) for message in in_module(page, "sentences/events.js", "[...module.SENTENCES.keys()]")]
-    events += [(message.text, dict.fromkeys(message.keys)) for message in KNOWN]
-
-    for (message, _), text in zip(events, sentences(page, *events), strict=True):
-        assert text != message
-        assert not re.search(r"undefined|null|NaN|\[object|  |[ :]$", text), text
-
-    hidden = {"dropped": {}, "dropped_total": 2, "dropped_by_reason": {"cordoned": 2}}
-    assert sentences(
-        page,
-        (WAIVED, {"node": "host-a"}),
-        ("schedule at stage scheduling_state", {"dropped": {"hv1": {"reason": "cordoned"}}}),
-        ("schedule at stage scheduling_state", hidden),
-        ("a message of a later release", {}),
-        ("disks repaired", {"disks": 3}),
-    ) == [
-        "All nodes that fit are busy; host-a was chosen anyway",
-        "Ruled out: hv1, because an operator cordoned the node",
-        "Ruled out: 2 nodes, because an operator cordoned the node",
-        "a message of a later release",
-        "disks repaired",
-    ]
 
 
 def test_summaries_name_no_stage_and_no_code(served: Served, page: Page) -> None:

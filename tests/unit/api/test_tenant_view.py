@@ -9,6 +9,7 @@ from fastapi import FastAPI, Request
 
 from fleet.api.app import application
 from fleet.api.dependencies import refuses_tenants
+from fleet.api.routers.events import RenderedEvent
 from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.api.tenant_view import VIEWS, TenantView, describes_placements
 from fleet.cli.commands import placement
@@ -83,6 +84,18 @@ REMEDY = {"text": "Wait: then secret fits.", "advice": "Wait.", "node": "secret"
 )
 def test_a_new_field_is_hidden_at_every_depth(view: redaction.View, document: dict) -> None:
     assert "secret" not in str(view(document))
+
+
+def test_sentence_is_written_anew_from_what_the_tenant_sees() -> None:
+    stored = {"message": "schedule at stage scheduling_state", "payload": {"candidates": []}}
+    stored["payload"]["dropped"] = {"secret": {"reason": "cordoned"}}
+    answer = RenderedEvent(part=1, at=0, level="info", **stored).model_dump()
+    assert answer["sentence"] == "Ruled out: secret, because an operator cordoned the node"
+
+    shown = redaction.event(answer)
+
+    assert shown["sentence"] == "Ruled out: 1 node, because an operator cordoned the node"
+    assert shown["routine"] is False
 
 
 def test_hidden_candidates_are_not_printed_as_none(capsys: pytest.CaptureFixture[str]) -> None:

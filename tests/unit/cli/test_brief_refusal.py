@@ -4,7 +4,7 @@ import pytest
 
 from fleet.cli import app
 from fleet.cli.outcome import CliRefusal
-from fleet.cli.plain_words import in_plain_words
+from fleet.sentences.plain_words import in_plain_words
 
 PROBLEM = {
     "code": "out_of_capacity",

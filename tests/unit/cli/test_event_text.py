@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any, get_args
 
 import pytest
 
 from fleet.api.routers.admin import ObjectType
 from fleet.api.routers.events import Level
+from fleet.cli import output
 from fleet.cli.commands import ctl
 from fleet.cli.event_text import LEVELS, EventOptions, print_events, show_events
 from fleet.cli.outcome import Misused
@@ -60,6 +62,39 @@ def test_each_day_is_written_once_above_its_events(capsys: pytest.CaptureFixture
         "2026-11-30 (UTC)",
         "00:00:00.000000 third",
     ]
+
+
+def test_terminal_gets_sentences_without_routine_events(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    at = "2026-11-30T08:15:00.000001Z"
+    newest_first = [
+        an_event(at, "of a later release") | {"sentence": "Something new\x1b[2J", "routine": False},
+        an_event(at, "guest crashed", node="hv1") | {"level": "warning"},
+        an_event(at, "instance move settled", from_node_id=1, to_node_id=2),
+        an_event(at, "instance stop requested", by="system/ops"),
+    ]
+    monkeypatch.setattr(Client, "get", lambda *_, **_query: {"items": newest_first})
+    monkeypatch.setattr(output, "terminal_width", lambda _stream: 80)
+    cli = CliContext(Output(OutputFormat.HUMAN), "http://unused.invalid", "system", None, {"FLEET_KEY": "unused"})
+
+    show_events(cli, "/instances/i", EventOptions())
+
+    assert capsys.readouterr().out.splitlines() == [
+        "2026-11-30 (UTC)",
+        "08:15:00  A stop was requested (by system/ops)",
+        "08:15:00  [warning] The guest crashed on hv1",
+        "08:15:00  Something new\\u001b[2J",
+        "Routine events are left out; --verbose shows them",
+    ]
+
+
+def test_json_has_only_the_stored_fields(capsys: pytest.CaptureFixture[str]) -> None:
+    stored = an_event("2026-11-30T08:15:00.000001Z", "instance started")
+
+    print_events(Output(OutputFormat.JSON), [stored | {"sentence": "The guest started", "routine": False}])
+
+    assert json.loads(capsys.readouterr().out) == {"items": [stored]}
 
 
 def test_cli_kinds_and_levels_match_service() -> None:

@@ -1,15 +1,16 @@
 """The query parameters and response models that all event lists share."""
 
 import json
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
 
 from fastapi import Query
-from pydantic import BeforeValidator, Field
+from pydantic import BeforeValidator, Field, computed_field
 
 from fleet.api.paging import NUMBER, POSITION, Page, Paging
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
+from fleet.sentences.events import is_routine, sentence_of
 from fleet.services.base.context import Context
 from fleet.services.explaining import node_timeline, timeline
 
@@ -20,7 +21,26 @@ Payload = Annotated[dict[str, Any], BeforeValidator(lambda value: json.loads(jso
 A = TypeVar("A", bound=ResponseModel)
 
 
-class EventAnswer(ResponseModel):
+class EventInWords(ResponseModel):
+    """`redaction.event` writes both fields anew for a tenant from whom nodes are hidden."""
+
+    if TYPE_CHECKING:  # each subclass declares them, so that its JSON keeps its order
+        level: str
+        message: str
+        payload: dict[str, Any]
+
+    @computed_field(description="For people; its wording may change")  # type: ignore[prop-decorator]
+    @property
+    def sentence(self) -> str:
+        return sentence_of(self.message, self.payload)
+
+    @computed_field(description="A timeline tells the same without it")  # type: ignore[prop-decorator]
+    @property
+    def routine(self) -> bool:
+        return is_routine(self.level, self.message, self.payload)
+
+
+class EventAnswer(EventInWords):
     id: int = source("event_id")
     at: Timestamp
     level: str
@@ -28,7 +48,7 @@ class EventAnswer(ResponseModel):
     payload: dict[str, Any]
 
 
-class RenderedEvent(ResponseModel):
+class RenderedEvent(EventInWords):
     """An event that is rendered from a stored decision."""
 
     part: int

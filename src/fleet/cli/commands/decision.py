@@ -50,7 +50,7 @@ def list_decisions(
 def show(
     cli: CliContext,
     uuid: Annotated[str, Argument(help="The decision's id")],
-    events: Annotated[bool, Option("--events", help="Show each stage as an event, with all figures")] = False,
+    events: Annotated[bool, Option("--events", help="Show each stage as an event; --verbose adds figures")] = False,
     save: Annotated[Path | None, Option(metavar="FOLDER", help="Save its inputs for `fleet decide` (admin)")] = None,
 ) -> None:
     """Show a stored decision. --json prints the complete record."""

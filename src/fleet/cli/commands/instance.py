@@ -268,7 +268,7 @@ def events(
     why: Annotated[bool, Option("--why", help="Only explain how affinity affected the placement")] = False,
     expected: Annotated[str | None, Option(help="With --why: expected node", autocompletion=completion.nodes)] = None,
 ) -> None:
-    """Show the last 1000 events of an instance. --verbose adds each step of its placements, and --json all figures."""
+    """Show the last 1000 events of an instance. --verbose adds the routine ones, and the stored fields."""
     if why and options != EventOptions():
         raise Misused("--why cannot be combined with event filters")
     if expected is not None and not why:

@@ -25,6 +25,7 @@ from fleet.model.resources import CORES, HUGE_PAGES, noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import of_own_node, refusal_counts
 from fleet.placement.explain.ruled_out import ruled_out
+from fleet.sentences.events import is_routine, sentence_of
 from fleet.services.scheduling.place import Refusal
 
 Document = dict[str, Any]
@@ -317,6 +318,9 @@ def event(document: Document) -> Document:
     shown: Document = _EVENT(document) | {"payload": shown_payload}
     if "lacks_metrics" in payload:
         shown["message"] = LACKS_METRICS.format("(hidden)")
+    if "sentence" in document:  # it was written from the whole payload, so it can name any node
+        shown["sentence"] = sentence_of(shown["message"], shown_payload)
+        shown["routine"] = is_routine(shown["level"], shown["message"], shown_payload)
     return shown
 
 

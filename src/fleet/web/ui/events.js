@@ -4,13 +4,15 @@ import { get, may } from "../lib/api.js";
 import { el, withCode } from "../lib/dom.js";
 import { counted } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { eventSentence, isRoutine } from "../sentences/events.js";
 import { pagedList } from "./list.js";
 import { badge, facts, link, when } from "./widgets.js";
 
 const ROWS = 12;
 const FIRST_READ = 2 * ROWS;
 const SECOND_READ = 100;
+
+// compat(0.4.0): during an upgrade, its API may answer, which sends no sentence.
+const eventSentence = (event) => event.sentence ?? event.message;
 
 function stored({ message, at, payload }) {
   const text = (value) => (typeof value === "string" ? value : JSON.stringify(value));
@@ -33,7 +35,7 @@ const levelBadge = ({ level }) => level !== "info" && badge(level);
 
 /** A list of `events` in which the routine ones are folded into a last line. */
 function story(events, draw, tag, noun) {
-  const { routine = [], notable = [] } = Object.groupBy(events, (event) => (isRoutine(event) ? "routine" : "notable"));
+  const { routine = [], notable = [] } = Object.groupBy(events, (event) => (event.routine ? "routine" : "notable"));
   const folded = el("details", el("summary.soft", counted(routine.length, noun)), el("ol.folded", routine.map(draw)));
   return el(tag, notable.map(draw), routine.length > 0 && el("li", { key: "routine" }, folded));
 }
@@ -66,7 +68,7 @@ function eventRow(event) {
 
 /** Return a page with up to `ROWS` events that are not routine. A running guest adds a routine one every hour. */
 async function readPage(path, query, cursor) {
-  const notable = (events) => events.filter((event) => !isRoutine(event));
+  const notable = (events) => events.filter((event) => !event.routine);
   let page = await get(`${path}/events`, { ...query, limit: FIRST_READ, cursor });
   if (page.next_cursor && notable(page.items).length < ROWS) {
     const older = await get(`${path}/events`, { ...query, limit: SECOND_READ, cursor: page.next_cursor });

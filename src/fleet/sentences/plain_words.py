@@ -1,4 +1,4 @@
-"""Rewords stored messages for a terminal, such as why a move waits. They name stages and counters."""
+"""Rewords stored messages for a person, such as why a move waits. They name stages and counters."""
 
 import re
 from collections import Counter
@@ -12,6 +12,17 @@ _COUNTS: Final = re.compile(r"\b0 of (\d+) nodes fit: ([^;\n]*)")
 _COUNT: Final = re.compile(r"(\d+) (\w+)(?: \((.*)\))?")
 _OUTER_COMMA: Final = re.compile(r", (?![^(]*\))")
 _FIGURES: Final = re.compile(r"([\w/.-]+) \(limit (\d+), used (\d+), requested (\d+)\)")
+_BARE_CODE: Final = re.compile(r"[a-z]+(?:_[a-z]+)+")
+_INELIGIBLE: Final = re.compile(r" is not eligible: \w+ \((.*?)\)(?:, at stage \w+)?(?=;|$)")
+_FAILS_STAGE: Final = re.compile(r"^(node \S+) fails \w+: ")
+
+
+def summary_in_words(summary: str) -> str:
+    """For the end of a sentence that names the refusal already. A bare code would only repeat it."""
+    if _BARE_CODE.fullmatch(summary):
+        return ""
+    summary = _INELIGIBLE.sub(r" cannot take it: \1", in_plain_words(summary))
+    return _FAILS_STAGE.sub(r"\1 cannot take it: ", summary)
 
 
 def in_plain_words(text: str) -> str:
