@@ -17,7 +17,7 @@ from pydantic import Field, PlainValidator
 from starlette.requests import HTTPConnection
 
 from fleet.api import read_only
-from fleet.ledger.records import instances
+from fleet.ledger.records import instances, short_ids
 from fleet.model.errors import AmbiguousName, DeletedInstance, Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
@@ -165,14 +165,14 @@ def uuid_or_name(value: Any) -> UUID | str:
 InstanceReference = Annotated[
     UUID | str,
     PlainValidator(uuid_or_name, json_schema_input_type=str),
-    Field(description="the instance's uuid, or its name; the caller's own namespace is searched first"),
+    Field(description="the instance's uuid, name or short id; the caller's own namespace is searched first"),
 ]
 
 
 def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namespace: str | None = None) -> str:
     """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted.
 
-    `namespace` narrows the admin's search.
+    A text that is no name may be a short id. `namespace` narrows the admin's search.
     """
     if isinstance(reference, UUID):
         return str(reference)
@@ -185,6 +185,9 @@ def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namesp
         deleted = instances.listing(db, scope, 1, name=reference, state="deleted")
         if deleted:
             raise DeletedInstance(deleted[0].uuid)
+        uuid = short_ids.whole_id(db, "instance", reference, scope)
+        if uuid is not None:
+            return uuid
         names = instances.names(db, scope, NAMES_COMPARED_MAX)
         raise NoSuch("instance", nearest=nearest_but_siblings(reference, names))
     if len(same) > 1:

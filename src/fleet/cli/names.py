@@ -3,6 +3,7 @@
 | reference        | means                                                                                 |
 |------------------|---------------------------------------------------------------------------------------|
 | a uuid           | that object                                                                           |
+| a short id       | likewise, unless it is a name (`model/short_ids.py`)                                  |
 | `NAMESPACE/NAME` | the object of that name in that namespace                                             |
 | a bare name      | the caller's own object; else, for the admin, another namespace's, which is announced |
 
@@ -53,7 +54,8 @@ def resolve_instance(cli: CliContext, reference: str, *, question: str | None = 
     if cli.namespace != SYSTEM or _is_uuid(name):
         return name
     found = cli.api.get(f"/instances/{name}")
-    announce_foreign(cli, "instance", found, question)
+    if found["name"] == name:
+        announce_foreign(cli, "instance", found, question)
     return str(found["uuid"])
 
 
@@ -64,7 +66,7 @@ def instance_path(cli: CliContext, reference: str, *, question: str | None = Non
 def find_snapshot(cli: CliContext, reference: str, namespace: str | None, *, question: str | None = None) -> Any:
     namespace, name = split(reference, namespace)
     found = cli.api.get(f"/snapshots/{segment(name)}", namespace=namespace)
-    if namespace is None and not _is_uuid(name):
+    if namespace is None and found["name"] == name:
         announce_foreign(cli, "snapshot", found, question)
     return found
 

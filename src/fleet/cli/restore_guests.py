@@ -8,7 +8,7 @@ from uuid import UUID
 from fleet.cli.output import Output, note
 from fleet.cli.question import confirm_loss
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import instances
+from fleet.ledger.records import instances, short_ids
 from fleet.model.disk_actions import DiskAction
 from fleet.model.errors import Conflict, NotFound
 from fleet.names import qualified
@@ -23,11 +23,12 @@ COLUMNS: Final = ("instance", "node", "state", "starts", "snapshot", "disks")
 
 
 def uuid_of(db: Database, reference: str) -> str:
-    """`reference` is a uuid, `NAMESPACE/NAME`, or a name in any namespace."""
+    """`reference` is a uuid, a short id, `NAMESPACE/NAME`, or a name in any namespace."""
     namespace, _, name = reference.rpartition("/")
     found = instances.listing(db, namespace or None, NAMESAKES_MAX, name=name)
-    if not found and _is_uuid(reference):
-        found = instances.listing(db, None, 1, uuids=[reference])
+    if not found:
+        uuid = reference if _is_uuid(reference) else short_ids.whole_id(db, "instance", reference)
+        found = instances.listing(db, None, 1, uuids=[uuid]) if uuid else []
     if not found:
         raise NotFound(f"there is no instance {reference}", missing="instance")
     if len(found) > 1:

@@ -69,7 +69,7 @@ def _drops(payload: Payload, field: str) -> str:
 
 
 def _meaning(stage: str, code: str) -> str:
-    from fleet.placement.stage import all_stages  # the stages import NumPy, which most commands do not need
+    from fleet.placement.stage import all_stages  # noqa: PLC0415 - it loads NumPy, which most events do not need
 
     reasons = [reason for named in all_stages() if named.name == stage for reason in named.stage.reasons]
     return next((reason.meaning for reason in reasons if reason.code == code), words(code))

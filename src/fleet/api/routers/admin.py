@@ -27,6 +27,7 @@ from fleet.api.schemas import (
     source,
 )
 from fleet.ledger.checks.verify import verify
+from fleet.ledger.records import short_ids
 from fleet.ledger.records.history import audit_names
 from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
@@ -367,6 +368,8 @@ def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswe
 @reads_only
 def list_events(ctx: ContextDep, caller: AdminDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
     """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
+    if search.object_type == "claim" and search.object_id:
+        search.object_id = short_ids.whole_id(ctx.database, "claim", search.object_id) or search.object_id
     named = audit_names.instances_named(ctx.database, search.object_id) if search.object_id else []
     page = search.stored(ctx, AuditEventAnswer, named_instances=named)
     uuids = {event.object_id for event in page.items if event.object_type == "instance"}

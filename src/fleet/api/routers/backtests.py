@@ -1,12 +1,12 @@
 """`/admin/backtests`: the cluster's past requests under other settings or nodes. Admin only."""
 
 from typing import Any
-from uuid import UUID
 
 from pydantic import BaseModel, Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
@@ -88,12 +88,12 @@ def list_backtests(ctx: ContextDep, _caller: AdminDep) -> BacktestList:
 
 @router.get("/{uuid}", operation_id="backtest_show", responses=errors(404))
 @reads_only
-def show_backtest(ctx: ContextDep, _caller: AdminDep, uuid: UUID) -> BacktestAnswer:
+def show_backtest(ctx: ContextDep, _caller: AdminDep, uuid: IdPath) -> BacktestAnswer:
     """Show the progress of a back-test, or its report."""
-    return BacktestAnswer.of(jobs.get(ctx.database, str(uuid)))
+    return BacktestAnswer.of(jobs.get(ctx.database, resolve_id(ctx, "backtest", uuid)))
 
 
 @router.post("/{uuid}/cancel", operation_id="backtest_cancel", responses=errors(404))
-def cancel_backtest(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> BacktestAnswer:
+def cancel_backtest(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> BacktestAnswer:
     """End a running back-test. One that has ended stays as it is."""
-    return BacktestAnswer.of(jobs.cancel(ctx.database, caller, str(uuid)))
+    return BacktestAnswer.of(jobs.cancel(ctx.database, caller, resolve_id(ctx, "backtest", uuid)))

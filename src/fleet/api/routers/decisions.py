@@ -1,7 +1,6 @@
 """`/decisions`: stored placement decisions."""
 
 from typing import Literal
-from uuid import UUID
 
 from anyio.to_thread import run_sync
 from fastapi import Request
@@ -9,6 +8,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
+from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
@@ -17,7 +17,9 @@ from fleet.api.routers.placements import DecisionAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import Anything, ResponseModel, Timestamp, json_response
 from fleet.api.throttles import CpuThrottle
-from fleet.ledger.records.history.decisions import listing
+from fleet.ledger.records.history.decisions import DecisionRow, listing
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
 
 router = make_router("decisions", "/decisions")
@@ -35,6 +37,10 @@ class DecisionLine(ResponseModel):
     node: str | None
     summary: str
     created_at: Timestamp
+
+
+def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> DecisionRow:
+    return decisions.get(ctx, resolve_id(ctx, "decision", uuid, caller.scope), caller.scope)
 
 
 @router.get("", operation_id="decision_list")
@@ -56,9 +62,9 @@ def list_decisions(
 
 @router.get("/{uuid}", operation_id="decision_show", response_model=DecisionAnswer, responses=errors(404))
 @reads_only
-async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
+async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Response:
     """Show a decision: stages, reasons, ranking, seed and admission attempts."""
-    row = await run_sync(decisions.get, ctx, str(uuid), caller.scope)
+    row = await run_sync(_visible, ctx, caller, uuid)
 
     def respond() -> Response:
         details = {"seed": row.seed, "version": row.version, "request": row.request, "walk": row.walk}
@@ -74,9 +80,9 @@ async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uu
 
 @router.get("/{uuid}/events", operation_id="decision_events", responses=errors(404))
 @reads_only
-def decision_events(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Page[RenderedEvent]:
+def decision_events(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Page[RenderedEvent]:
     """List a decision's schedule events on one page, oldest first."""
-    row = decisions.get(ctx, str(uuid), caller.scope)
+    row = _visible(ctx, caller, uuid)
     events = enumerate(timeline.of_decision(ctx, row).events, start=1)
     items = [RenderedEvent.of(event, part=part, at=row.created_at) for part, event in events]
     return Page(items=items, next_cursor=None)
@@ -84,6 +90,6 @@ def decision_events(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Page[Rend
 
 @router.get("/{uuid}/inputs", operation_id="decision_inputs", response_model=Anything, responses=errors(404))
 @reads_only
-def decision_inputs(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> Response:
+def decision_inputs(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> Response:
     """Export a decision's cluster view, request and seed for `fleet decide`. Admin only."""
-    return json_response(decisions.saved_inputs(ctx.database, decisions.get(ctx, str(uuid), None)))
+    return json_response(decisions.saved_inputs(ctx.database, _visible(ctx, caller, uuid)))

@@ -1,11 +1,10 @@
 """`/fencings`: runs of the nodes' fence agents. Admin only."""
 
-from uuid import UUID
-
 from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
@@ -67,9 +66,9 @@ def list_fencings(
 
 @router.get("/fencings/{uuid}", operation_id="fencing_show", responses=errors(404))
 @reads_only
-def show_fencing(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> FencingAnswer:
+def show_fencing(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> FencingAnswer:
     """Show a fencing. It has ended unless its state is `requested` or `running`."""
-    fencing = fencings.get(ctx.database, str(uuid))
+    fencing = fencings.get(ctx.database, resolve_id(ctx, "fencing", uuid))
     if fencing is None:
         raise NoSuch("fencing")
     return FencingAnswer.of(fencing)

@@ -1,11 +1,11 @@
 """`/operations`: work that the nodes carry out."""
 
 from typing import Final
-from uuid import UUID
 
 from pydantic import Field
 
 from fleet.api.dependencies import NODES_ONLY, AdminDep, CallerOrNodeDep, ContextDep, InstanceQuery, NodeOrAdminDep
+from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
@@ -69,8 +69,8 @@ def _answer(ctx: Context, operation: OperationView) -> OperationAnswer:
     return OperationAnswer.of(operation, instance_name=names.get(operation.instance_uuid))
 
 
-def _visible(ctx: Context, caller: Caller, uuid: UUID) -> OperationView:
-    found = operations.get(ctx.database, str(uuid))
+def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> OperationView:
+    found = operations.get(ctx.database, resolve_id(ctx, "operation", uuid, caller.scope))
     if found is None or not (found.node == caller.node if caller.node else caller.sees(found.namespace)):
         raise NoSuch("operation")
     return found
@@ -108,13 +108,13 @@ def list_operations(
 
 @router.get("/{uuid}", operation_id="operation_show", responses=errors(404))
 @reads_only
-def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: UUID) -> OperationAnswer:
+def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: IdPath) -> OperationAnswer:
     """Show an operation."""
     return _answer(ctx, _visible(ctx, caller, uuid))
 
 
 @router.post("/{uuid}/retry", operation_id="operation_retry", responses=errors(404, 409))
-def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
+def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> OperationAnswer:
     """Retry a failed operation from its first attempt, behind the instance's other ones. For the admin or its node.
 
     A failed resize, fork, migration or evacuation has released its reservation, so request it again instead.
@@ -124,7 +124,7 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Oper
 
 
 @router.post("/{uuid}/cancel", operation_id="operation_cancel", responses=errors(404, 409))
-def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
+def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> OperationAnswer:
     """Cancel an operation. For the admin or its node.
 
     If a worker holds it, that worker undoes it, unless it ends first. A delete, a running start, and a
@@ -135,7 +135,7 @@ def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Ope
 
 
 @router.post("/{uuid}/finish", operation_id="operation_finish", responses=errors(404, 409))
-def finish_operation(ctx: ContextDep, caller: AdminDep, uuid: UUID, body: FinishBody = AT_ONCE) -> OperationAnswer:
+def finish_operation(ctx: ContextDep, caller: AdminDep, uuid: IdPath, body: FinishBody = AT_ONCE) -> OperationAnswer:
     """Tell a migration to finish now. Once the disks are copied, the guest pauses until its memory has arrived."""
     operation = _visible(ctx, caller, uuid)
     return _answer(ctx, finish_migration.finish(ctx, operation, body.max_pause_seconds, by=caller.by))

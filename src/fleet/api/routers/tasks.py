@@ -1,12 +1,12 @@
 """`/tasks`: drains, evacuations and rebalancing runs. Admin only."""
 
 from typing import Annotated, Any, Final
-from uuid import UUID
 
 from pydantic import BaseModel, Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
@@ -106,12 +106,12 @@ def list_tasks(
 
 @router.get("/{uuid}", operation_id="task_show", responses=errors(404))
 @reads_only
-def show_task(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> TaskAnswer:
+def show_task(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> TaskAnswer:
     """Show a task with its moves."""
-    return task_answer(steps.get(ctx, str(uuid)))
+    return task_answer(steps.get(ctx, resolve_id(ctx, "task", uuid)))
 
 
 @router.post("/{uuid}/cancel", operation_id="task_cancel", responses=errors(404, 409))
-def cancel_task(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> TaskAnswer:
+def cancel_task(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> TaskAnswer:
     """End a task and cancel its migrations. Instances that have moved stay on their new nodes."""
-    return task_answer(steps.cancel(ctx, str(uuid), by=caller.by))
+    return task_answer(steps.cancel(ctx, resolve_id(ctx, "task", uuid), by=caller.by))

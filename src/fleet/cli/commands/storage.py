@@ -14,6 +14,7 @@ from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.model.input_errors import shown
 from fleet.model.leftovers import ID_PATTERN
+from fleet.model.short_ids import abbreviates, is_short_id
 from fleet.model.timestamps import format_duration
 
 if TYPE_CHECKING:  # completion loads this module
@@ -56,8 +57,7 @@ def purge(
     yes: Annotated[bool, Option("--yes", help="Do not ask; required without a terminal")] = False,
 ) -> None:
     """Destroy a leftover. Refused if a domain or an open operation names it, or a node of its storage is silent."""
-    if not re.fullmatch(ID_PATTERN, leftover_id):
-        raise Misused(f"{shown(leftover_id)} is not the id of a leftover", "`fleet storage leftovers` shows them")
+    leftover_id = _whole_id(cli, leftover_id, asks=not yes)
     if not yes:
         _confirm(cli.api.leftovers.get(leftover_id))
     purged = cli.api.leftovers.purge(leftover_id)
@@ -67,6 +67,19 @@ def purge(
         cli.output.text(f"Purged {purged.path} ({_size(purged.size_bytes)}).")
     else:
         cli.output.text(f"The node is deleting {purged.path}. `fleet storage leftovers` lists it until that is done.")
+
+
+def _whole_id(cli: CliContext, given: str, *, asks: bool) -> str:
+    """The end of the id ties the purge to the files that were listed. For a short id, the question does that."""
+    if re.fullmatch(ID_PATTERN, given):
+        return given
+    if is_short_id(given) and not asks:
+        raise Misused("--yes needs the whole id, which changes with the files", "`fleet storage leftovers` shows it")
+    listed = cli.api.leftovers.list().items if is_short_id(given) else []
+    ids = [leftover.id for leftover in listed if abbreviates(given, leftover.id)]
+    if len(ids) != 1:
+        raise Misused(f"{shown(given)} is not the id of a leftover", "`fleet storage leftovers` shows them")
+    return ids[0]
 
 
 def _confirm(leftover: "Leftover") -> None:

@@ -13,6 +13,7 @@ from fleet.ledger.claims import claim_grants, claim_views, namespace_use
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import short_ids
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instance_queries.instance_search import Position
@@ -107,7 +108,7 @@ def listing(
 
 def get(db: Database, caller: Caller, namespace: str, ref: str) -> ClaimView:
     _authorize(db, caller, namespace)
-    found = claim_views.get(db, namespace, _uuid(ref))
+    found = claim_views.get(db, namespace, _uuid(db, ref))
     if found is None:
         raise errors.NoSuch("namespace_or_claim")
     return found
@@ -116,7 +117,7 @@ def get(db: Database, caller: Caller, namespace: str, ref: str) -> ClaimView:
 def uuid_for_events(db: Database, caller: Caller, namespace: str, ref: str) -> str:
     """Return the uuid of a claim that exists, or that is deleted and still has events."""
     _authorize(db, caller, namespace)
-    uuid = _uuid(ref)
+    uuid = _uuid(db, ref)
     if claim_views.get(db, namespace, uuid) is None and not claim_views.was_of(db, namespace, uuid):
         raise errors.NoSuch("namespace_or_claim")
     return uuid
@@ -159,9 +160,9 @@ def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: 
         raise errors.NoSuch("namespace_or_claim")  # the same answer as for a missing claim
 
 
-def _uuid(ref: str) -> str:
+def _uuid(db: Database, ref: str) -> str:
     try:
-        return str(UUID(ref))
+        return short_ids.whole_id(db, "claim", ref) or str(UUID(ref))
     except ValueError:
         raise errors.NoSuch("namespace_or_claim") from None
 

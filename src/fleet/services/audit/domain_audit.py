@@ -11,6 +11,7 @@ from fleet.ledger.records import images
 from fleet.model.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.short_ids import abbreviates
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference, differences
 from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
@@ -38,7 +39,9 @@ class Audit:
         return self._named(among, wanted, node, "instance with other hardware or a false disk size")
 
     def _named(self, among: Sequence[DomainDifference], wanted: str, node: str | None, what: str) -> DomainDifference:
-        found = [item for item in among if wanted in {item.uuid, item.name} and node in {None, item.node.name}]
+        on_node = [item for item in among if node in {None, item.node.name}]
+        found = [item for item in on_node if wanted in {item.uuid, item.name}]
+        found = found or [item for item in on_node if abbreviates(wanted, item.uuid)]
         if not found:
             silent = f"; no answer came from {', '.join(self.unanswered)}" if self.unanswered else ""
             raise NotFound(f"the audit lists no {what} named {wanted}{silent}")

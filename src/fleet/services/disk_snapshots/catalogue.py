@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import images, instances
+from fleet.ledger.records import images, instances, short_ids
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_holds, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
@@ -31,13 +31,17 @@ _log = get_logger(__name__)
 
 
 def find(db: Database, reference: str, namespace: str | None) -> DiskSnapshot:
-    """Look a snapshot up by uuid or name. `namespace` None is an admin, who sees all."""
+    """Look a snapshot up by uuid, name or short id. `namespace` None is an admin, who sees all."""
     by_uuid = disk_snapshots.get(db, reference)
     if by_uuid is not None and namespace in {None, by_uuid.namespace}:
         return by_uuid
     named = disk_snapshots.listing(db, namespace, SAME_NAME_SHOWN_MAX, name=reference)
     if not named:
-        raise NoSuch("snapshot")
+        uuid = short_ids.whole_id(db, "snapshot", reference, namespace)
+        abbreviated = None if uuid is None else disk_snapshots.get(db, uuid)
+        if abbreviated is None:
+            raise NoSuch("snapshot")
+        return abbreviated
     if len(named) > 1:
         listed = ", ".join(f"{snapshot.uuid} in namespace {snapshot.namespace}" for snapshot in named)
         raise Conflict(f"several snapshots have the name {reference}; give a uuid: {listed}", state="ambiguous")

@@ -7,6 +7,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import DiskSnapshotState
 from fleet.model.errors import Conflict, NotFound
+from fleet.model.short_ids import abbreviates
 from fleet.services.disk_snapshots import rebuild, verification
 from fleet.services.disk_snapshots.store import HIDDEN_MARK, DiskSnapshotStore
 from fleet.services.offsite import index, sets
@@ -55,6 +56,7 @@ def _find(restic: Restic, searched: Sequence[OffsiteSet], reference: str) -> tup
             for entry in listed.snapshots
             if reference in {entry.uuid, entry.name, f"{entry.namespace}/{entry.name}"}
         ]
+        named = named or [entry for entry in listed.snapshots if abbreviates(reference, entry.uuid)]
         if len(named) > 1:
             choices = ", ".join(f"{entry.namespace}/{entry.name}" for entry in named)
             raise Conflict(f"several snapshots have that name; write one of {choices}", state="ambiguous")

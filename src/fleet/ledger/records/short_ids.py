@@ -1,0 +1,46 @@
+"""Finds the id that a short id stands for (`model/short_ids.py`), in a range of an index."""
+
+from typing import Final, Literal
+
+from fleet.ledger.db.statements import Source, Sql
+from fleet.model.errors import Conflict
+from fleet.model.short_ids import is_short_id
+
+Kind = Literal["instance", "snapshot", "operation", "decision", "task", "fencing", "backtest", "claim"]
+MATCHES_SHOWN_MAX: Final = 5
+
+
+def _starting(table: str, key: str, condition: str = "") -> str:
+    return f"SELECT {key} AS id FROM {table} WHERE {key} >= :prefix AND {key} < :after {condition}"
+
+
+_OWN = "[AND namespace = :namespace]"
+_SELECTS: Final[dict[Kind, str]] = {
+    "instance": _starting("instances", "uuid", _OWN),
+    "snapshot": _starting("disk_snapshots", "uuid", _OWN),
+    "operation": _starting("operations", "uuid", _OWN),
+    "decision": _starting("decisions", "id", _OWN),
+    # Only the admin sees the others.
+    "task": _starting("tasks", "id"),
+    "fencing": _starting("fencings", "id"),
+    "backtest": _starting("backtests", "id"),
+    "claim": " UNION ".join(  # a deleted claim still has its events
+        [_starting("namespace_claims", "uuid"), _starting("events", "object_id", "AND object_type = 'claim'")]
+    ),
+}
+STARTING: Final = {kind: Sql(f"{select} ORDER BY id LIMIT :limit") for kind, select in _SELECTS.items()}
+
+
+def whole_id(source: Source, kind: Kind, text: str, namespace: str | None = None) -> str | None:
+    """Return None if `text` is no short id, or nothing in the namespace has it. Raise Conflict if several have it."""
+    if not is_short_id(text):
+        return None
+    prefix = text.lower()
+    after = prefix + "~"  # sorts after every character of a uuid
+    ids: list[str] = STARTING[kind].scalars(
+        source, prefix=prefix, after=after, namespace=namespace, limit=MATCHES_SHOWN_MAX
+    )
+    if len(ids) > 1:
+        problem = f"the ids of several {kind}s start with {prefix}; give more characters: {', '.join(ids)}"
+        raise Conflict(problem, state="ambiguous")
+    return ids[0] if ids else None
