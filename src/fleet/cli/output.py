@@ -56,7 +56,8 @@ class Output:
         self._console = console()
         self.width = terminal_width(sys.stdout)
         self.is_verbose = verbose
-        self.is_brief = self.is_human and self.width is not None and not verbose
+        self.is_for_terminal = self.is_human and self.width is not None
+        self.is_brief = self.is_for_terminal and not verbose
 
     def reworded(self, text: str) -> str:
         return in_plain_words(text) if self.is_brief else text

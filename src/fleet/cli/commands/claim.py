@@ -17,6 +17,7 @@ from fleet.cli.refusal_text import reworded
 from fleet.cli.resource_option import resource_fields, resource_limits_of, resource_option
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
+from fleet.cli.sorting import SortOptions
 from fleet.client import ApiError, ClientError, NotFound
 from fleet.client.routes import without_none
 
@@ -69,11 +70,14 @@ def create(
 
 
 @app.command("list")
-def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help="Default: all")] = None) -> None:
+def list_claims(
+    cli: CliContext, order: SortOptions, namespace: Annotated[str | None, Argument(help="Default: all")] = None
+) -> None:
     """List claims by namespace, newest first, including expired claims and those of deleted namespaces."""
     claims = cli.api.get_all("/admin/claims") if namespace is None else _claims_of(cli, namespace)
     claims.sort(key=lambda claim: str(claim["namespace"]))
     if not cli.output.is_human:
+        claims = order.ordered(cli.output, claims, ["namespace"])
         cli.output.listing(claims, ("uuid", "namespace", "state", "coverage_state", *AMOUNTS, *TIMES, "expired"))
         return
     for claim in claims:
@@ -86,7 +90,7 @@ def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help=
             claim["namespace"] += " (deleted)"
     usage = (f"{name}_used/limit" for name in FLAGS)
     columns = ("uuid", "namespace", "coverage_state", *usage, "over", "expires_at", "expired")
-    cli.output.listing(claims, columns, title="claims")
+    cli.output.listing(order.ordered(cli.output, claims, ["namespace"]), columns, title="claims")
 
 
 @app.command()

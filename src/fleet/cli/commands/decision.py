@@ -15,6 +15,7 @@ from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.cli.sorting import SortOptions
 from fleet.client.errors import reason
 from fleet.model.walk_outcome import WalkOutcome
 
@@ -35,15 +36,16 @@ ATTEMPTS: Final = {
 @app.command("list")
 def list_decisions(
     cli: CliContext,
+    order: SortOptions,
     instance: Annotated[str | None, instance_option("Only for this instance")] = None,
     outcome: Annotated[str | None, Option(help="placed or refused")] = None,
-    limit: Annotated[int, Option(min=1, help="The maximum number of rows")] = 50,
+    limit: Annotated[int, Option(min=1, help="The number of newest decisions")] = 50,
 ) -> None:
     """List decisions, newest first."""
     if instance is not None:
         instance = resolve_instance(cli, instance)
     decisions = cli.api.get_all("/decisions", limit=limit, instance=instance, outcome=outcome)
-    cli.output.listing(decisions, COLUMNS, title="decisions")
+    cli.output.listing(order.ordered(cli.output, decisions), COLUMNS, title="decisions")
 
 
 @app.command()

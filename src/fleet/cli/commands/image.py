@@ -16,6 +16,7 @@ from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import console, note, printable, warn
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import disk_gb
+from fleet.cli.sorting import SortOptions
 from fleet.cli.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.file_body import FileBody
@@ -174,13 +175,13 @@ def _with_progress(path: Path, verb: str, bars: Steps) -> FileBody:
 
 
 @app.command("list")
-def list_images(cli: CliContext) -> None:
+def list_images(cli: CliContext, order: SortOptions) -> None:
     """List images."""
     images = cli.api.get_all("/images")
     if not cli.output.is_json:
         images = [image | {"size_mb": math.ceil(image["size_bytes"] / 1024**2)} for image in images]
     columns = ("name", "format", "arch", "min_disk_gb", "size_mb", "created_at", "firmware", "has_copy")
-    cli.output.listing(images, columns, title="images")
+    cli.output.listing(order.ordered(cli.output, images, ["name"]), columns, title="images")
 
 
 @app.command()

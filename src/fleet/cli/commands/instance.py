@@ -1,7 +1,7 @@
 """`fleet instance`."""
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -40,6 +40,7 @@ from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
 from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
+from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.state_text import describe_state
 from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
 from fleet.cli.update_options import UpdateOptions
@@ -48,6 +49,7 @@ from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.short_ids import shortened
 from fleet.names import qualified
 
 if TYPE_CHECKING:
@@ -58,6 +60,7 @@ app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of 
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
+BRIEF_COLUMNS: Final = ("name", "namespace", "state", "node", "address", "cpus", "memory_mb", "disk_gb", "id")
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
@@ -183,6 +186,7 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
 @app.command("list")
 def list_instances(
     cli: CliContext,
+    order: SortOptions,
     *,
     state: Annotated[
         str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING, PAUSED])
@@ -195,17 +199,22 @@ def list_instances(
     namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List instances, newest first. Deleted instances appear only with --state deleted."""
+    """List instances by name; in a pipe, newest first. Deleted instances appear only with --state deleted."""
     if name is not None:
         namespace, name = split(name, namespace)
     if node is None and not all_nodes and (node := node_scope.load(cli)):
         note(f"only node {node}, as selected with `fleet node use`; --all shows every node")
-    instances = cli.api.get_all(
-        "/instances", limit=limit, state=state, node=node, name=name, search=search, tag=tag, namespace=namespace
-    )
+    filters: dict[str, Any] = {"state": state, "node": node, "name": name, "search": search, "tag": tag}
+    instances = cli.api.get_all("/instances", limit=order.rows_to_read(limit), namespace=namespace, **filters)
     if cli.output.is_human:
         instances = [{**one, "state": describe_state(one), "address": str(endpoint_of(one) or "")} for one in instances]
-    cli.output.listing(instances, TABLE_COLUMNS if cli.output.is_human else COLUMNS, title="instances")
+    if cli.output.is_brief:
+        instances = [instance | {"id": shortened(instance["uuid"])} for instance in instances]
+        columns: Sequence[str] = BRIEF_COLUMNS
+    else:
+        columns = TABLE_COLUMNS if cli.output.is_human else COLUMNS
+    instances = order.ordered(cli.output, instances, BY_NAME)[:limit]
+    cli.output.listing(instances, columns, title="instances")
     print_waits(cli.output, instances)
     if not instances:
         note_unknown_node(cli, node)

@@ -15,6 +15,7 @@ from fleet.cli.rate_options import RateOptions
 from fleet.cli.resource_option import resource_limits_of
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.client import ApiError, NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.resources import CLUSTER_DIMENSIONS
@@ -33,9 +34,10 @@ def namespace_path(name: str) -> str:
 
 
 @app.command("list")
-def list_namespaces(cli: CliContext) -> None:
+def list_namespaces(cli: CliContext, order: SortOptions) -> None:
     """List the namespaces that you may see."""
-    cli.output.listing(cli.api.get_all("/auth/namespaces"), ("name", "created_at"), title="namespaces")
+    namespaces = order.ordered(cli.output, cli.api.get_all("/auth/namespaces"), ["name"])
+    cli.output.listing(namespaces, ("name", "created_at"), title="namespaces")
 
 
 @app.command()
@@ -113,10 +115,11 @@ def events(cli: CliContext, name: Namespace, options: EventOptions) -> None:
 
 
 @keys.command("list")
-def list_keys(cli: CliContext, namespace: Namespace) -> None:
+def list_keys(cli: CliContext, namespace: Namespace, order: SortOptions) -> None:
     """List a namespace's keys without their secrets. Expired keys are removed after a week."""
     columns = ("name", "state", "created_at", "expires_at", "former_ends_at", "read_only")
-    cli.output.listing(cli.api.get_all(f"{namespace_path(namespace)}/keys"), columns, title="keys")
+    found = cli.api.get_all(f"{namespace_path(namespace)}/keys")
+    cli.output.listing(order.ordered(cli.output, found, ["name"]), columns, title="keys")
 
 
 @keys.command("create")

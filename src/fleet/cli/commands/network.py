@@ -11,6 +11,7 @@ from fleet.cli.flags import CommandGroup, one_of
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import warn
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.cli.subnet_options import SETTINGS, VERSIONS, subnet_changes
 from fleet.client import NotFound
 from fleet.client.records import Network
@@ -81,11 +82,11 @@ def create(
 
 
 @app.command("list")
-def list_networks(cli: CliContext) -> None:
+def list_networks(cli: CliContext, order: SortOptions) -> None:
     """List the cluster networks. A tenant sees those that it may join."""
     networks = [_shown(cli, network.raw) for network in cli.api.networks.list()]
     columns = (*COLUMNS, *SECOND_COLUMNS) if any(network.get("second_subnet") for network in networks) else COLUMNS
-    cli.output.listing(networks, columns, title="networks")
+    cli.output.listing(order.ordered(cli.output, networks, ["name"]), columns, title="networks")
 
 
 @app.command()
@@ -107,11 +108,14 @@ def show(cli: CliContext, name: Name) -> None:
 def interfaces(
     cli: CliContext,
     name: Name,
+    order: SortOptions,
     filtered: Annotated[bool | None, Option("--filtered/--unfiltered", help="Only these; default: both")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List the instances on a network, with their addresses. A tenant sees its own."""
-    found = cli.api.get_all(_interfaces_path(_find(cli, name).name), limit=limit, filtered=filtered)
+    path = _interfaces_path(_find(cli, name).name)
+    found = cli.api.get_all(path, limit=order.rows_to_read(limit), filtered=filtered)
+    found = order.ordered(cli.output, found, INTERFACE_COLUMNS[:1])[:limit]
     cli.output.listing(found, INTERFACE_COLUMNS, title="interfaces")
 
 

@@ -27,6 +27,7 @@ from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
 from fleet.model.resources import DIMENSIONS
@@ -145,7 +146,7 @@ class EvacuateOptions:
 
 
 @app.command("list")
-def list_nodes(cli: CliContext) -> None:
+def list_nodes(cli: CliContext, order: SortOptions) -> None:
     """List nodes with their committed resources and limits."""
     nodes = cli.api.get_all("/nodes")
     for node in () if cli.output.is_json else nodes:
@@ -172,6 +173,7 @@ def list_nodes(cli: CliContext) -> None:
     amounts = list(DIMENSIONS)
     if cli.output.form is OutputFormat.CSV:  # A spreadsheet would read 4/12 as a date.
         amounts = [f"{part}_{name}" for name in DIMENSIONS for part in ("used", "limit")]
+    nodes = order.ordered(cli.output, nodes, ["name"])
     cli.output.listing(nodes, (*STATUS, "sample_age_seconds", *amounts), title="nodes")
 
 

@@ -11,6 +11,7 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.cli.sorting import SortOptions
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.timestamps import format_duration
 
@@ -23,6 +24,7 @@ Uuid = Annotated[str, Argument(help="The operation's uuid")]
 @app.command("list")
 def list_operations(
     cli: CliContext,
+    order: SortOptions,
     state: Annotated[str | None, Option(help=f"One of {', '.join(STATES)}", autocompletion=lambda: STATES)] = None,
     instance: Annotated[str | None, instance_option("Only for this instance")] = None,
     node: Annotated[str | None, node_option("Only on this node")] = None,
@@ -31,9 +33,11 @@ def list_operations(
     """List operations, newest first."""
     if instance is not None:
         instance = resolve_instance(cli, instance)
-    operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
+    read_limit = order.rows_to_read(limit)
+    operations = cli.api.get_all("/operations", limit=read_limit, state=state, instance=instance, node=node)
     if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
         operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
+    operations = order.ordered(cli.output, operations)[:limit]
     shows_throttle = cli.output.is_human and any(operation.get("throttle_percent") for operation in operations)
     columns = (*COLUMNS, "throttle_percent") if shows_throttle else COLUMNS
     cli.output.listing(operations, columns, title="operations")

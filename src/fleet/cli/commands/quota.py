@@ -13,6 +13,7 @@ from fleet.cli.quota_text import amounts_of, print_quota
 from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import InvalidValue, absolute, new_cpus, new_disk_gb, new_memory_mb
+from fleet.cli.sorting import SortOptions
 from fleet.client.routes import without_none
 from fleet.model.resources import DIMENSIONS
 
@@ -74,13 +75,15 @@ def show(cli: CliContext, namespace: Annotated[str | None, Argument(help="Defaul
 
 
 @app.command("list")
-def list_quotas(cli: CliContext) -> None:
+def list_quotas(cli: CliContext, order: SortOptions) -> None:
     """List the quotas that you may see, with their use."""
     quotas = cli.api.get_all("/quotas")
     if cli.output.is_human:
         columns = ("namespace", *DIMENSIONS, "resources", "over")
-        cli.output.listing([_row(quota) for quota in quotas], columns, title="quotas")
+        rows = [_row(quota) for quota in quotas]
+        cli.output.listing(order.ordered(cli.output, rows, ["namespace"]), columns, title="quotas")
     else:
+        quotas = order.ordered(cli.output, quotas, ["namespace"])
         cli.output.listing(quotas, ("namespace", *AMOUNTS, "updated_at"))
 
 

@@ -18,6 +18,7 @@ from fleet.cli.question import confirm_loss
 from fleet.cli.refusal_text import REFUSALS
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
+from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.tag_selection import Tagged, TagOptions
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import UnexpectedResponse
@@ -93,20 +94,21 @@ def _create_each(cli: CliContext, tagged: Tagged, waiting: WaitOptions, suffix: 
 @app.command("list")
 def list_snapshots(
     cli: CliContext,
+    order: SortOptions,
     instance: Annotated[str | None, completion.instance_option("Only of this instance, even if it is deleted")] = None,
     namespace: Namespace = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`.
+    """List snapshots by name; in a pipe, newest first. Later scheduled snapshots replace those that are `rotating`.
 
     `size_mb` counts all files that a snapshot needs, and `added_mb` only its own. Damage makes it `spoiled`.
     """
     if instance is not None:
         namespace, instance = split(instance, namespace)
-    snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
+    snapshots = cli.api.get_all("/snapshots", limit=order.rows_to_read(limit), instance=instance, namespace=namespace)
     if not cli.output.is_json:
         snapshots = [snapshot | _sizes_mb(snapshot) for snapshot in snapshots]
-    cli.output.listing(snapshots, COLUMNS, title="snapshots")
+    cli.output.listing(order.ordered(cli.output, snapshots, BY_NAME)[:limit], COLUMNS, title="snapshots")
 
 
 @app.command()

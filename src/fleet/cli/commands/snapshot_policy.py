@@ -12,6 +12,7 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.snapshot_coverage import Cover
@@ -61,13 +62,14 @@ def show(cli: CliContext, namespace: Owner = None) -> None:
 
 
 @app.command("list")
-def list_policies(cli: CliContext) -> None:
+def list_policies(cli: CliContext, order: SortOptions) -> None:
     """List the policies of the cluster and of namespaces."""
     policies = cli.api.get_all("/snapshot-policies")
     if cli.output.is_human:
-        cli.output.listing([_in_words(policy) for policy in policies], HUMAN_COLUMNS, title="snapshot policies")
+        rows = [_in_words(policy) for policy in policies]
+        cli.output.listing(order.ordered(cli.output, rows), HUMAN_COLUMNS, title="snapshot policies")
     else:
-        cli.output.listing(policies, COLUMNS)
+        cli.output.listing(order.ordered(cli.output, policies), COLUMNS)
 
 
 @app.command()
@@ -83,13 +85,14 @@ def unset(cli: CliContext, namespace: Owner = None) -> None:
 
 def coverage(
     cli: CliContext,
+    order: SortOptions,
     namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List each guest with its last good snapshot, the uncovered ones first."""
-    guests = cli.api.get_all("/snapshot-coverage", limit=limit, namespace=namespace)
+    guests = cli.api.get_all("/snapshot-coverage", limit=order.rows_to_read(limit), namespace=namespace)
     rows = guests if cli.output.is_json else [_coverage_row(guest) for guest in guests]
-    cli.output.listing(rows, COVERAGE_COLUMNS, title="guests")
+    cli.output.listing(order.ordered(cli.output, rows)[:limit], COVERAGE_COLUMNS, title="guests")
     if cli.output.is_human and any(guest["cover"] == Cover.NO_POLICY for guest in guests):
         note("to cover the guests without a policy: fleet snapshot policy set --every 24h --keep 7")
 

@@ -13,6 +13,7 @@ from fleet.cli.outcome import REFUSED
 from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError, WaitFailed
 from fleet.model.timestamps import format_duration
 from fleet.model.waits import wait_cause
@@ -29,15 +30,16 @@ HIDDEN_COLUMNS: Final = frozenset(
 @app.command("list")
 def list_tasks(
     cli: CliContext,
+    order: SortOptions,
     state: Annotated[str | None, Option(help="running, done, failed or cancelled")] = None,
     kind: Annotated[str | None, Option(help="drain, evacuate, rebalance, make_room or maintenance")] = None,
     node: Annotated[str | None, node_option("Only for this node")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List tasks, newest first."""
-    tasks = cli.api.get_all("/tasks", limit=limit, state=state, kind=kind, node=node)
+    tasks = cli.api.get_all("/tasks", limit=order.rows_to_read(limit), state=state, kind=kind, node=node)
     rows = tasks if cli.output.is_json else [task | task["progress"] for task in tasks]
-    cli.output.listing(rows, COLUMNS, title="tasks")
+    cli.output.listing(order.ordered(cli.output, rows)[:limit], COLUMNS, title="tasks")
     if not tasks:
         note_unknown_node(cli, node)
 
