@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
     "status": ("cli.commands.status:status", "Show troubles, and whether the fleet could lose a host (admin only)."),
+    "audit": ("cli.commands.audit:audit", "List who has changed what (admin only)."),
     "notify": ("cli.commands.notify:app", "Test the notifications, and mute a condition (admin only)."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),

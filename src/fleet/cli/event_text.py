@@ -4,7 +4,7 @@ A terminal gets sentences. A pipe and `--verbose` get the stored fields, with lo
 """
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
@@ -105,21 +105,29 @@ def print_events(output: Output, events: Sequence[Mapping[str, Any]]) -> None:
     if not output.is_human or not events:
         output.listing(list(map(as_stored, events)), ("at", "level", "message", "payload"), title="events")
         return
+    if output.is_brief:
+        print_sentences(output, events, sentence)
+        return
+    for event in _under_days(output, events):
+        _print_fields(output, event)
+
+
+def print_sentences(
+    output: Output, events: Sequence[Mapping[str, Any]], text_of: Callable[[Mapping[str, Any]], str]
+) -> None:
+    for event in _under_days(output, events):
+        time = event["at"].partition("T")[2][:CLOCK_CHARACTERS]
+        level = "" if event["level"] == "info" else f"[{event['level']}] "
+        by = f" (by {event['payload']['by']})" if event["payload"].get("by") else ""
+        line = printable(f"{time}{GAP}{level}{text_of(event)}{by}", keep="")
+        output.text(line, style=LEVEL_STYLES.get(event["level"], ""), hang=len(time + GAP))
+
+
+def _under_days(output: Output, events: Sequence[Mapping[str, Any]]) -> Iterator[Mapping[str, Any]]:
+    """Yield the events, and print each day before its first one."""
     for day, group in itertools.groupby(events, lambda event: event["at"].partition("T")[0]):
         output.text(f"{day} (UTC)", style="dim")
-        for event in group:
-            if output.is_brief:
-                _print_sentence(output, event)
-            else:
-                _print_fields(output, event)
-
-
-def _print_sentence(output: Output, event: Mapping[str, Any]) -> None:
-    time = event["at"].partition("T")[2][:CLOCK_CHARACTERS]
-    level = "" if event["level"] == "info" else f"[{event['level']}] "
-    by = f" (by {event['payload']['by']})" if event["payload"].get("by") else ""
-    line = printable(f"{time}{GAP}{level}{sentence(event)}{by}", keep="")
-    output.text(line, style=LEVEL_STYLES.get(event["level"], ""), hang=len(time + GAP))
+        yield from group
 
 
 def _print_fields(output: Output, event: Mapping[str, Any]) -> None:

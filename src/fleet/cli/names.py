@@ -51,7 +51,7 @@ def resolve_instance(cli: CliContext, reference: str, *, question: str | None = 
                 raise describe_refusal(problem, f"/instances/{segment(reference)}", None)
             raise CliRefusal(problem, hints=[f"List them: fleet instance list --namespace {namespace}"])
         return instance.uuid
-    if cli.namespace != SYSTEM or _is_uuid(name):
+    if cli.namespace != SYSTEM or is_uuid(name):
         return name
     found = cli.api.get(f"/instances/{name}")
     if found["name"] == name:
@@ -85,7 +85,7 @@ def announce_foreign(cli: CliContext, kind: str, found: Mapping[str, Any], quest
         raise Misused("nothing was changed", f"with the name {full_name}, fleet does not ask")
 
 
-def _is_uuid(text: str) -> bool:
+def is_uuid(text: str) -> bool:
     try:
         UUID(text)
     except ValueError:

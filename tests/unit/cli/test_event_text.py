@@ -10,7 +10,7 @@ import pytest
 from fleet.api.routers.admin import ObjectType
 from fleet.api.routers.events import Level
 from fleet.cli import output
-from fleet.cli.commands import ctl
+from fleet.cli.audit_text import OBJECT_TYPES
 from fleet.cli.event_text import LEVELS, EventOptions, print_events, show_events
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, OutputFormat
@@ -98,7 +98,7 @@ def test_json_has_only_the_stored_fields(capsys: pytest.CaptureFixture[str]) -> 
 
 
 def test_cli_kinds_and_levels_match_service() -> None:
-    assert get_args(ObjectType) == ctl.OBJECT_TYPES
+    assert get_args(ObjectType) == OBJECT_TYPES
     assert get_args(Level) == LEVELS
 
 

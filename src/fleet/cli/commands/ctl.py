@@ -16,21 +16,22 @@ from uuid import uuid4
 
 from typer import Argument, Context, Exit, Option
 
+from fleet.cli.audit_text import AuditOptions, print_audit
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.data_loss import Yes
 from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
 from fleet.cli.ledger_access import open_database, operator
+from fleet.cli.names import is_uuid
 from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import Output, console, note, plain, warn
+from fleet.cli.output import Output, console, note, warn
 from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
-from fleet.model.spelling import did_you_mean, suggestion
+from fleet.model.spelling import did_you_mean
 from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:
@@ -40,8 +41,6 @@ if TYPE_CHECKING:
 
 app = CommandGroup()
 app.add_typer(offsite_commands, name="offsite", help="Copy snapshots, images and ledger off site, and get them back.")
-AUDIT_COLUMNS: Final = ("at", "by", "object", "message", "change")
-OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")
 WAKE_SECONDS_MAX: Final = 5
 ANSWER_SECONDS: Final = 20  # a busy node must not look silent, and these commands hold no lease and no place in the API
 KEY: Final = Argument(help="A cluster-wide key")
@@ -277,37 +276,31 @@ def find_weighted_affinity(cli: CliContext, config: Config = None) -> None:
 
 
 @app.command()
-def audit(
-    cli: CliContext,
-    options: EventOptions,
-    target: Annotated[str, Option("--object", metavar="TYPE[:ID]", help="Such as node:hv1, instance:web, claim")] = "",
-    by: Annotated[str, Option(help="Only this actor: system/ops, ctl:ann@host, 'ci/' (any key), 'ctl:*'")] = "",
-    everything: Annotated[bool, Option("--all", help="Include automatic events, such as state changes")] = False,
-    config: Config = None,
-) -> None:
-    """List the last 100 administrative actions with their old and new values, newest first."""
-    from fleet.ledger.records import events
+def audit(cli: CliContext, options: AuditOptions, config: Config = None) -> None:
+    """Like `fleet audit`, but from the database, so it also works while the API is down."""
+    from fleet.ledger.records import events, short_ids
     from fleet.ledger.records.history import audit_names
 
-    kind, _, key = target.partition(":")
-    if kind and kind not in OBJECT_TYPES:
-        problem = f"--object {target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example node:hv1"
-        raise Misused(problem + suggestion(kind, OBJECT_TYPES))
-    by_name = key and not re.fullmatch(r"[0-9a-fA-F]{32}", key.replace("-", ""))
-    if kind == "claim" and by_name:
-        raise Misused(f"--object {target!r}: {key!r} is not a uuid", "for all claims: --object claim")
+    kind, key = options.subject()
     query = options.query()
-    limit = options.limit or 100
+    limit = options.rows_max
     cursor = None
     found: list[events.EventView] = []
     with open_database(config) as database:
         named = []
-        if kind == "instance" and by_name:
+        if kind == "instance" and key and not is_uuid(key):
             named = audit_names.instances_named(database, key)
             if not named:
                 raise Misused(f"--object: {key!r} is not a uuid or the name of an instance")
+        if kind == "claim":
+            key = short_ids.whole_id(database, "claim", key) or key
         wanted = events.EventFilter(
-            object_type=kind, object_id=key, named_instances=named, by=by, has_by=not everything, **query
+            object_type=kind,
+            object_id=key,
+            named_instances=named,
+            by=options.by,
+            has_by=not options.everything,
+            **query,
         )
         while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.
             page = events.search(database, wanted, limit=min(limit + 1 - len(found), PAGE_ITEMS), cursor=cursor)
@@ -317,20 +310,11 @@ def audit(
         if key and not found and kind in {"node", "namespace"}:
             _note_misspelling(database, kind, key)
         names = audit_names.by_uuid(database, {event.object_id for event in found if event.object_type == "instance"})
-    rows = [asdict(event) for event in found[:limit]]
+    rows = [asdict(event) for event in found]
     for row in rows:
         row.update(id=row.pop("event_id"), at=iso(row.pop("at_us")), by=row["payload"].get("by"))
         row["instance_name"] = names.get(row["object_id"])
-    if cli.output.is_json:
-        cli.output.json({"items": rows, "more": len(found) > limit})
-        return
-    for row in rows:
-        subject = (row["object_type"], row["instance_name"], row["object_id"])
-        row.update(object=" ".join(filter(None, subject)), change="; ".join(_changes(row["payload"])))
-    columns = ("at", "by", "object_type", "object_id", "level", "message", "change")
-    cli.output.listing(rows, AUDIT_COLUMNS if cli.output.is_human else columns, title="events")
-    if len(found) > limit:
-        cli.output.text(f"… and older ones; --limit shows more than these {limit}", style="dim")
+    print_audit(cli.output, rows, limit)
 
 
 def _note_misspelling(database: "Database", kind: str, name: str) -> None:
@@ -339,20 +323,6 @@ def _note_misspelling(database: "Database", kind: str, name: str) -> None:
     similar = similar_nodes(database, name) if kind == "node" else similar_namespaces(database, name)
     if similar and name not in similar:
         note(f"there is no {kind} {name}{did_you_mean(similar)}")
-
-
-def _changes(payload: Mapping[str, Any]) -> Iterator[str]:
-    """Yield each change as `name: old to new`, then the remaining fields."""
-    handled = {"by", "old", "new", "from", "to", "old_is_default", "new_is_default"}
-    rest = {name: value for name, value in payload.items() if name not in handled and value not in (None, [], {})}
-    match payload:
-        case {"old": dict(old), "new": dict(new)}:
-            yield from (f"{name}: {plain(old.get(name))} to {plain(new.get(name))}" for name in old | new)
-        case {"old": old, "new": new}:
-            yield f"{rest.pop('key', 'value')}: {plain(old)} to {plain(new)}"
-    if "from" in payload and "to" in payload:
-        yield f"{plain(payload['from'])} to {plain(payload['to'])}"
-    yield from (f"{name} {plain(value)}" for name, value in rest.items())
 
 
 @app.command()

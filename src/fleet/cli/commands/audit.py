@@ -1,0 +1,20 @@
+"""`fleet audit`."""
+
+from fleet.cli.audit_text import AuditOptions, print_audit
+from fleet.cli.session import CliContext
+
+
+def audit(cli: CliContext, options: AuditOptions) -> None:
+    """List who has changed what: the last 100 actions, newest first (admin only)."""
+    kind, key = options.subject()
+    events = cli.api.get_all(
+        "/admin/events",
+        limit=options.rows_max + 1,
+        object_type=kind or None,
+        object_id=key or None,
+        by=options.by or None,
+        acts=not options.everything,
+        **options.query(),
+    )
+    unnamed = {"instance_name": None}  # compat(0.4.0): its API names no instance
+    print_audit(cli.output, [unnamed | event for event in events], options.rows_max)
