@@ -1,10 +1,13 @@
 """Sentences about a resize."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from fleet.cli.hardware_text import size_text
 from fleet.model.resources import CLUSTER_DIMENSIONS, COLUMNS
+from fleet.model.sizes import Size, live_size
+from fleet.model.stored_request import StoredRequest
+from fleet.sentences import values
 
 
 def target_size(instance: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -28,6 +31,39 @@ def _named_holdings(request: Mapping[str, Any]) -> Iterator[str]:
         yield f"huge pages of {size_text(request['huge_pages_mb'])}" if request["huge_pages_mb"] else "ordinary memory"
     for resource, amount in request.get("custom_resources", {}).items():
         yield f"{amount or 'no'} {resource}"
+
+
+def describe_planned_resize(
+    name: str, instance: Mapping[str, Any], change: Mapping[str, Any], ranked: Sequence[str]
+) -> str:
+    """Describe a resize that fits. `ranked` is empty for a tenant from whom nodes are hidden."""
+    before = Size(*(target_size(instance)[field] for field in Size._fields))
+    target = before._replace(**{field: change[field] for field in Size._fields if change[field] is not None})
+    lines = [f"{name} would have {values.size(target._asdict())}."]
+    if amounts := " and ".join(_named_holdings(change)):
+        lines.append(f"It would hold {amounts}.")
+    if ranked[:1] == [instance["node"]]:
+        lines.append(f"It would stay on {instance['node']}.")
+    elif ranked:
+        lines.append(f"It would migrate to {ranked[0]}, because {instance['node']} cannot take the increase.")
+    if not instance["external"]:
+        lines.append(_when_it_would_apply(instance, target))
+    return "\n".join(lines)
+
+
+def _when_it_would_apply(instance: Mapping[str, Any], target: Size) -> str:
+    if instance["state"] not in {"running", "paused"}:
+        return "The new size would apply at the next start."
+    pending = instance["pending_resize"]
+    current = Size(*((pending["current"] if pending else instance)[field] for field in Size._fields))
+    maxima: StoredRequest = {"max_cpus": instance["max_cpus"], "max_memory_mb": instance["max_memory_mb"]}
+    reached = live_size(current, target, maxima)
+    if reached == target:
+        return "The new size would apply live."
+    if reached.cpus < target.cpus or reached.memory_mb < target.memory_mb:
+        rest = describe_pending({"current": reached._asdict(), "target": target._asdict()})
+        return f"This part would apply {rest}. --reboot applies it at once."
+    return "It would shrink live if the guest cooperates, or else at its next start."
 
 
 def describe_resize(

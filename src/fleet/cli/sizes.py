@@ -9,11 +9,12 @@ from typing import Any, Final, NamedTuple
 import typer
 
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note
+from fleet.cli.output import note, warn
 from fleet.model.input_errors import shown
 
 INTEGER: Final = re.compile(r"\s*[-+]?\d{1,100}\s*", re.ASCII)
 """A number without a unit. The service checks its range."""
+BOOTABLE_MEMORY_MB_MIN: Final = 64
 AMOUNT_END: Final = 10**12
 _SIZE: Final = re.compile(r"(\d{1,15}(?:\.\d{1,6})?|\.\d{1,6}) ?([MGT])i?B?", re.ASCII | re.IGNORECASE)
 _KERNEL_SIZE: Final = re.compile(r"(\d{1,15}) ?ki?b?", re.ASCII)  # as in `hugepages-2048kB`
@@ -49,6 +50,12 @@ def memory_mb(text: str) -> int:
     if 0 < amount < 1024:  # A larger number is unlikely to mean GiB.
         note(f"memory {amount} means {amount} MiB; for {amount} GiB write {amount}G")
     return amount
+
+
+def warn_of_little_memory(size_mb: object) -> None:
+    """Such a guest is `running` like any other. `size_mb` may be any value of a request file."""
+    if isinstance(size_mb, int) and 0 < size_mb < BOOTABLE_MEMORY_MB_MIN:
+        warn(f"{size_mb} MiB of memory is too little for almost any operating system, so the guest may never boot")
 
 
 def disk_gb(text: str) -> int:

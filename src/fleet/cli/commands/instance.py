@@ -35,11 +35,11 @@ from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.question import agrees, has_terminal
 from fleet.cli.refusal_text import REFUSALS, room_lines
-from fleet.cli.resize_text import describe_resize, target_size
+from fleet.cli.resize_text import describe_planned_resize, describe_resize, target_size
 from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
-from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
+from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
 from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.state_text import describe_state
 from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
@@ -125,6 +125,8 @@ def create(
     """Create an instance on the best node with enough capacity."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.sized_body(cli) | ({"make_room": True} if make_room else {})
+    if not body.get("external"):
+        warn_of_little_memory(body.get("memory_mb"))
     if waiting.wait_for_address:
         if body.get("external"):
             raise Misused("--wait-for-address cannot be combined with --external: fleet sees no guest")
@@ -526,21 +528,35 @@ def migrate(
 
 
 @app.command()
-def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting: WaitOptions) -> None:
+def resize(
+    cli: CliContext,
+    instance: Instance,
+    options: ResizeOptions,
+    waiting: WaitOptions,
+    *,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would fit, and when it would apply")] = False,
+    exit_code: ExitCode = False,
+) -> None:
     """Change the size of an instance. It migrates if the increase does not fit on its node.
 
     A running guest grows live up to its --max-cpus and --max-memory, and shrinks live if it cooperates.
     Other changes apply at its next start or reboot. Stop a guest to change its cores, huge pages or devices.
     """
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
     hardware = without_none(dedicated=options.dedicated, huge_pages_mb=options.huge_pages)
     if all(amount is None for amount in size.values()) and not options.resource and not hardware:
         raise Misused(
             "missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G, or --resource licence=2"
         )
-    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if options.resource else None)
+    may_lose_devices = options.resource and not dry_run
+    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if may_lose_devices else None)
     resources = resized_resources(options.resource, lambda: cli.api.get(path))
     size = absolute(size, lambda: target_size(cli.api.get(path)))
+    warn_of_little_memory(size["memory_mb"])
+    if dry_run:
+        _preview_resize(cli, instance, cli.api.get(path), {**size, **resources, **hardware}, exit_code=exit_code)
+        return
     body = {**size, **resources, **hardware, "deadline_seconds": options.deadline}
     try:
         answer = cli.api.request("POST", f"{path}/resize", body)
@@ -605,6 +621,24 @@ def _preview_create(cli: CliContext, body: dict[str, Any], *, exit_code: bool) -
     else:
         print_explanation(cli.output, explanation)
     if exit_code and is_refused(explanation) and not room:
+        raise Exit(REFUSED)
+
+
+def _preview_resize(
+    cli: CliContext, name: str, instance: Mapping[str, Any], change: Mapping[str, Any], *, exit_code: bool
+) -> None:
+    body = {"instance": instance["uuid"], "reason": "resize", **without_none(**change)}
+    explanation = cli.api.request("POST", "/placements/explain", body)
+    would_fail = is_refused(explanation) or explanation.get("obstacle")
+    if would_fail or not cli.output.is_human:
+        print_explanation(cli.output, explanation)
+    else:
+        _warn(cli, explanation)
+        cli.output.text(describe_planned_resize(name, instance, change, explanation["ranked"]))
+        if cli.output.is_verbose:
+            cli.output.text()
+            print_explanation(cli.output, explanation)
+    if exit_code and would_fail:
         raise Exit(REFUSED)
 
 
