@@ -58,13 +58,13 @@ def _short_subject(event: Mapping[str, Any]) -> str:
     kind = event["object_type"]
     if kind == "cluster":
         return ""
-    if event["instance_name"]:  # a name can be used again
+    if event.get("instance_name"):  # a name can be used again
         return f"instance {event['instance_name']} ({shortened(event['object_id'])}): "
     return f"{kind} {shortened(event['object_id']) if kind in {'instance', 'claim'} else event['object_id']}: "
 
 
 def _row(event: Mapping[str, Any]) -> dict[str, Any]:
-    subject = (event["object_type"], event["instance_name"], event["object_id"])
+    subject = (event["object_type"], event.get("instance_name"), event["object_id"])
     return {**event, "object": " ".join(filter(None, subject)), "change": "; ".join(_changes(event["payload"]))}
 
 

@@ -16,5 +16,4 @@ def audit(cli: CliContext, options: AuditOptions) -> None:
         acts=not options.everything,
         **options.query(),
     )
-    unnamed = {"instance_name": None}  # compat(0.4.0): its API names no instance
-    print_audit(cli.output, [unnamed | event for event in events], options.rows_max)
+    print_audit(cli.output, events, options.rows_max)

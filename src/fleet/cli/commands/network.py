@@ -11,7 +11,7 @@ from fleet.cli.flags import CommandGroup, one_of
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import warn
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions
+from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.subnet_options import SETTINGS, VERSIONS, subnet_changes
 from fleet.client import NotFound
 from fleet.client.records import Network
@@ -115,7 +115,7 @@ def interfaces(
     """List the instances on a network, with their addresses. A tenant sees its own."""
     path = _interfaces_path(_find(cli, name).name)
     found = cli.api.get_all(path, limit=order.rows_to_read(limit), filtered=filtered)
-    found = order.ordered(cli.output, found, INTERFACE_COLUMNS[:1])[:limit]
+    found = order.ordered(cli.output, found, BY_NAME)[:limit]
     cli.output.listing(found, INTERFACE_COLUMNS, title="interfaces")
 
 
