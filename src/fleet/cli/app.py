@@ -160,7 +160,9 @@ def global_options(
     as_json: Annotated[bool, Option("--json", help="Print JSON")] = False,
     simple: Annotated[bool, Option("--simple", help="Print comma-separated lines for shell scripts")] = False,
     as_csv: Annotated[bool, Option("--csv", help="Print CSV for spreadsheets")] = False,
-    verbose: Annotated[bool, Option("--verbose", help="Show a refusal in full, as a pipe gets it")] = False,
+    verbose: Annotated[
+        bool, Option("--verbose", help="Show every field, event and detail of a refusal, as a pipe gets them")
+    ] = False,
     version: Annotated[bool, Option("--version", help="Print version", callback=_print_version, is_eager=True)] = False,
 ) -> None:
     """Place instances on nodes, explain the placements and operate the cluster."""

@@ -8,6 +8,8 @@ from fleet.cli.data_disk_option import describe_disk
 from fleet.cli.event_text import describe_rule
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.hardware_text import describe_held
+from fleet.cli.instance_history import read_history
+from fleet.cli.instance_summary import summary_of
 from fleet.cli.login import Login, login_of, ways_to_screen
 from fleet.cli.network_option import describe_fixed, describe_interface
 from fleet.cli.output import warn
@@ -46,6 +48,13 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
     if not cli.output.is_human:
         cli.output.record(instance)
         return
+    lines = _lines(instance)
+    if cli.output.is_for_terminal:
+        lines |= read_history(cli, instance)
+    cli.output.record(summary_of(instance, lines) if cli.output.is_brief else lines)
+
+
+def _lines(instance: Mapping[str, Any]) -> dict[str, Any]:
     shown: dict[str, Any] = {}
     for name, value in instance.items():
         if name in _PART_OF_THE_STATE or (name in _ONLY_IF_SET and not value):
@@ -78,7 +87,7 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown[name] = describe_pending(value)
         else:
             shown[name] = value
-    cli.output.record(shown)
+    return shown
 
 
 def _shortened_key(key: str) -> str:

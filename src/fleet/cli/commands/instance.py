@@ -224,7 +224,7 @@ def list_instances(
 
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
-    """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
+    """Show an instance's state, uptime, addresses, size, disks and last snapshot. --verbose shows every field."""
     found = cli.api.get(instance_path(cli, instance))
     print_instance(cli, found)
     print_login(cli, found)

@@ -20,6 +20,7 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.hardware_text import print_hardware
 from fleet.cli.names import announce_foreign, resolve_instance, resolve_source
+from fleet.cli.node_text import BLOCK_STATES, describe_node_state, lacks_worker, node_summary
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
@@ -49,14 +50,8 @@ GPU_TABLES: Final = {
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
 BLOCK_COLUMNS: Final = ("name", "state", "addresses", "removed", "requested_at", "reason")
-BLOCK_STATES: Final = {"pending": "not yet blocked", "blocked": "blocked", "lifting": "being unblocked"}
-RETURN_STATES: Final = {
-    "switch_on": "to be switched on",
-    "awaited": "return awaited",
-    "probation": "in probation",
-    "last_resort": "last resort",
-}
 NAMES_SHOWN_MAX: Final = 4
+GUESTS_SHOWN_MAX: Final = 50
 FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
@@ -156,20 +151,8 @@ def list_nodes(cli: CliContext, order: SortOptions) -> None:
             node.update(
                 {name: f"{used}/{'∞' if limit is None else limit}", f"used_{name}": used, f"limit_{name}": limit}
             )
-        if cli.output.is_human and _lacks_worker(node):
-            node["state"] += ", no worker"
-        if cli.output.is_human and _emulates(node):
-            node["state"] += ", emulated"
-        if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
-            node["state"] += ", pool offline"
-        if cli.output.is_human and node.get("block"):
-            node["state"] += f", {BLOCK_STATES[node['block']['state']]}"
-        if cli.output.is_human and node.get("return_state"):
-            node["state"] += f", {RETURN_STATES[node['return_state']]}"
-        if cli.output.is_human and node.get("pressed_for"):
-            node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
-        if cli.output.is_human and node.get("ranks_last_until"):
-            node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
+        if cli.output.is_human:
+            node["state"] = describe_node_state(node)
     amounts = list(DIMENSIONS)
     if cli.output.form is OutputFormat.CSV:  # A spreadsheet would read 4/12 as a date.
         amounts = [f"{part}_{name}" for name in DIMENSIONS for part in ("used", "limit")]
@@ -191,7 +174,7 @@ def spawns(
 
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
-    """Show a node's settings, last sample, capacity, storage pools, custom resources, NUMA cells and GPUs."""
+    """Show a node's machine, use, guests, pools, NUMA cells and GPUs. --verbose adds its whole last sample."""
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
     from fleet.model.sample import HARDWARE_PROBLEMS
 
@@ -204,15 +187,11 @@ def show(cli: CliContext, name: Name) -> None:
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
     node["metrics"].pop("storage_pools", None)  # they have a table
-    if worker := node["worker"]:
-        for key in ("machines", "cpu_models", "cpu_features"):
-            worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
-        worker["landing"] = (worker.get("landing") or {}).get("uri")
-        worker.pop("landing_cpus", None)
-        worker.pop("landing_access", None)
-    elif _lacks_worker(node):
-        node["worker"] = "no worker"
-    output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+    worker = node["worker"]
+    if output.is_brief:
+        output.record(node_summary(node, cli.api.get_all("/instances", limit=GUESTS_SHOWN_MAX, node=name)))
+    else:
+        _print_every_field(output, node)
     print_pools(output, {name: node})
     _print_resources(output, node)
     if node.get("hardware"):  # compat(0.2.0): its API has none
@@ -571,6 +550,18 @@ def _path(name: str) -> str:
     return f"/nodes/{segment(name)}"
 
 
+def _print_every_field(output: Output, node: dict[str, Any]) -> None:
+    if worker := node["worker"]:
+        for key in ("machines", "cpu_models", "cpu_features"):
+            worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
+        worker["landing"] = (worker.get("landing") or {}).get("uri")
+        worker.pop("landing_cpus", None)
+        worker.pop("landing_access", None)
+    elif lacks_worker(node):
+        node["worker"] = "no worker"
+    output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+
+
 def _print_settings(output: Output, node: dict[str, Any]) -> None:
     output.record({key: value for key, value in node.items() if key not in MEASURED} if output.is_human else node)
 
@@ -584,11 +575,3 @@ def _print_resources(output: Output, node: dict[str, Any]) -> None:
     if rows:
         output.text()
         output.listing(rows, ("resource", "count", "used", "in_file"))
-
-
-def _emulates(node: dict[str, Any]) -> bool:
-    return node["worker"] is not None and node["worker"].get("emulated", False)
-
-
-def _lacks_worker(node: dict[str, Any]) -> bool:
-    return node["worker"] is None and node["backend"] not in {"", "simulated"}
