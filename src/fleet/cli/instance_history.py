@@ -5,14 +5,13 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from fleet.cli.session import CliContext
-from fleet.model import power_events
 from fleet.sentences.values import duration
 
 # After each of these, the guest has a new process. A live migration is none, and fleet sees no reboot from within.
 _STARTS: Final = frozenset(
     {
-        power_events.STARTED,
-        power_events.REBOOTED,
+        "instance started",
+        "instance rebooted",
         "instance created",
         "instance forked",
         "instance evacuated",
@@ -34,7 +33,7 @@ def read_history(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, str 
 
 def _uptime(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
     path = f"/instances/{instance['uuid']}/events"
-    on_node = cli.api.get_all(path, limit=1, stages=False, message=power_events.STARTED_ON_NODE)
+    on_node = cli.api.get_all(path, limit=1, stages=False, message="guest was started on its node")
     starts = [event["at"] for event in on_node]
     oldest_at = None
     for event in cli.api.iterate(path, limit=EVENTS_READ_MAX, stages=False, message="instance *"):
