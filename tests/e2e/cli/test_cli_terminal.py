@@ -93,5 +93,7 @@ def test_dry_run_of_a_resize_changes_nothing(fleet):
 
 
 def test_absurdly_little_memory_gets_a_warning(fleet):
-    assert "warning: 4 MiB of memory" in fleet("instance", "create", "tiny", "--memory", "4", "--dry-run").err
-    assert "MiB of memory" not in fleet("instance", "create", "tiny", "--memory", "64M", "--dry-run").err
+    create = ("instance", "create", "tiny", "--cpus", "1", "--dry-run")
+
+    assert "warning: 4 MiB of memory" in fleet(*create, "--memory", "4").err
+    assert "too little" not in fleet(*create, "--memory", "64M").err
