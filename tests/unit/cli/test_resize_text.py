@@ -3,8 +3,15 @@ import pytest
 from fleet.cli.resize_text import describe_planned_resize
 
 GUEST = {
-    **{"state": "running", "node": "hv1", "external": False, "pending_resize": None},
-    **{"cpus": 2, "memory_mb": 2048, "disk_gb": 10, "max_cpus": 4, "max_memory_mb": 0},
+    "state": "running",
+    "node": "hv1",
+    "external": False,
+    "pending_resize": None,
+    "cpus": 2,
+    "memory_mb": 2048,
+    "disk_gb": 10,
+    "max_cpus": 4,
+    "max_memory_mb": 0,
 }
 UNCHANGED = dict.fromkeys(("cpus", "memory_mb", "disk_gb"))
 
