@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from fleet.placement.explain.ruled_out import stage_words
+from fleet.placement.explain.ruled_out import predicate, stage_words
 from fleet.sentences.template import Payload, Sentence, either, fill, with_phrase
 from fleet.sentences.values import abridged, counted, words
 
@@ -82,8 +82,7 @@ def _at_stage(payload: Payload) -> str:
     drops = _drops(payload, "dropped")
     if drops:
         return f"Ruled out: {drops}"
-    which = stage_words(payload["stage"])
-    return f"No node was ruled out {which}" if which.startswith(("by ", "as ")) else f"No node was ruled out as {which}"
+    return f"No remaining node {predicate(stage_words(payload['stage']), 1)}"
 
 
 def _turned_down(payload: Payload) -> str:

@@ -21,7 +21,8 @@ from rich.console import Console
 from rich.table import Table
 
 from fleet.cli import app, output
-from fleet.cli.commands import ctl, resources
+from fleet.cli.audit_text import print_audit
+from fleet.cli.commands import resources
 from fleet.cli.event_text import print_events
 from fleet.cli.outcome import REFUSED, CliRefusal
 from fleet.cli.output import Output, OutputFormat, wrap
@@ -32,16 +33,16 @@ COLUMNS = ("id", "node", "created_at", "summary")
 WIDTHS = (80, 120, 160, 230)
 LONG_ADMIN = "system/admin-file"
 
-Lines = Callable[[int | None, Callable[[Output], None]], list[str]]
+Lines = Callable[..., list[str]]
 
 
 @pytest.fixture
 def lines_at(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Lines:
     """The lines that are printed on a terminal of that width; None means no terminal."""
 
-    def at(width: int | None, show: Callable[[Output], None]) -> list[str]:
+    def at(width: int | None, show: Callable[[Output], None], *, verbose: bool = False) -> list[str]:
         monkeypatch.setattr(output, "terminal_width", lambda _stream: width)
-        show(Output(OutputFormat.HUMAN))
+        show(Output(OutputFormat.HUMAN, verbose=verbose))
         read = capsys.readouterr()
         return (read.out + read.err).splitlines()
 
@@ -154,7 +155,7 @@ def an_event() -> dict[str, Any]:
 
 @pytest.mark.parametrize("width", WIDTHS)
 def test_event_wraps_with_hanging_indent(lines_at: Lines, width: int) -> None:
-    lines = lines_at(width, lambda shown: print_events(shown, [an_event()]))
+    lines = lines_at(width, lambda shown: print_events(shown, [an_event()]), verbose=True)
     unbroken = lines_at(None, lambda shown: print_events(shown, [an_event()]))
 
     assert len(unbroken) == 2  # the date and one event
@@ -189,9 +190,9 @@ def test_refusal_wraps_between_words(lines_at: Lines, width: int) -> None:
 def test_audit_never_truncates_time_or_caller(lines_at: Lines, width: int, changed: int) -> None:
     old = {f"limit_{at}": None for at in range(changed)}
     payload = {"by": LONG_ADMIN, "old": old, "new": dict.fromkeys(old, 40), "claim_uuid": UUID}
-    row = {"at": "2026-11-30T00:53:20.000000Z", "by": LONG_ADMIN, "object": f"claim {UUID}"}
-    rows = [row | {"message": "namespace claim changed", "change": "; ".join(ctl._changes(payload))}] * 2
-    lines = lines_at(width, lambda shown: shown.listing(rows, ctl.AUDIT_COLUMNS))
+    event = {"at": "2026-11-30T00:53:20.000000Z", "by": LONG_ADMIN, "object_type": "claim", "object_id": UUID}
+    events = [event | {"message": "namespace claim changed", "payload": payload}] * 2
+    lines = lines_at(width, lambda shown: print_audit(shown, events, 2), verbose=True)
 
     words = words_of(lines)
     assert max(map(len, lines)) <= width

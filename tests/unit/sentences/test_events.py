@@ -5,12 +5,20 @@ from typing import Any
 
 import pytest
 
+from fleet.sentences import of_cluster, of_instances, of_nodes, of_scheduling
 from fleet.sentences.events import SENTENCES, is_routine, sentence_of
 from tests.support.api.event_page import KNOWN, WAIVED
 
 DROPPED = "schedule at stage scheduling_state"
 HIDDEN = {"dropped": {}, "dropped_total": 2, "dropped_by_reason": {"cordoned": 2}}
 NO_ROOM = "schedule failed, insufficient resources"
+
+
+def test_every_documented_event_has_one_sentence() -> None:
+    tables = (of_cluster, of_instances, of_nodes, of_scheduling)
+
+    assert {message.text for message in KNOWN} <= SENTENCES.keys(), "add it to a table in src/fleet/sentences"
+    assert sum(len(table.SENTENCES) for table in tables) == len(SENTENCES)
 
 
 def test_every_event_is_a_sentence_although_its_fields_are_hidden() -> None:
@@ -32,6 +40,7 @@ def test_every_event_is_a_sentence_although_its_fields_are_hidden() -> None:
             {"dropped": {"hv1": {"reason": "cordoned"}}},
             "Ruled out: hv1, because an operator cordoned the node",
         ),
+        ("schedule at stage is_hypervisor", {"dropped": {}}, "No remaining node lacks a hypervisor"),
         (DROPPED, HIDDEN, "Ruled out: 2 nodes, because an operator cordoned the node"),
         (
             "instance placed",
