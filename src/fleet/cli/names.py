@@ -76,6 +76,11 @@ def resolve_source(cli: CliContext, reference: str) -> str:
     return str(find_snapshot(cli, reference, None)["uuid"]) if "/" in reference else reference
 
 
+def name_as_typed(cli: CliContext, namespace: str, name: str) -> str:
+    """Return how the caller writes this name. It saves a narrow table the column of namespaces."""
+    return name if namespace == cli.namespace else f"{namespace}/{name}"
+
+
 def announce_foreign(cli: CliContext, kind: str, found: Mapping[str, Any], question: str | None) -> None:
     if found["namespace"] == cli.namespace:
         return

@@ -28,7 +28,7 @@ from fleet.cli.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
-from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
+from fleet.cli.names import instance_path, name_as_typed, resolve_instance, resolve_source, split
 from fleet.cli.network_option import merged
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
@@ -60,7 +60,7 @@ app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of 
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
-BRIEF_COLUMNS: Final = ("name", "namespace", "state", "node", "address", "cpus", "memory_mb", "disk_gb", "id")
+BRIEF_COLUMNS: Final = ("name", "state", "node", "address", "cpus", "memory_mb", "disk_gb", "id")
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
@@ -211,7 +211,7 @@ def list_instances(
     if cli.output.is_human:
         instances = [{**one, "state": describe_state(one), "address": str(endpoint_of(one) or "")} for one in instances]
     if cli.output.is_brief:
-        instances = [instance | {"id": shortened(instance["uuid"])} for instance in instances]
+        instances = [_brief_row(cli, instance) for instance in instances]
         columns: Sequence[str] = BRIEF_COLUMNS
     else:
         columns = TABLE_COLUMNS if cli.output.is_human else COLUMNS
@@ -220,6 +220,11 @@ def list_instances(
     print_waits(cli.output, instances)
     if not instances:
         note_unknown_node(cli, node)
+
+
+def _brief_row(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, Any]:
+    name = name_as_typed(cli, instance["namespace"], instance["name"])
+    return {**instance, "name": name, "id": shortened(instance["uuid"])}
 
 
 @app.command()

@@ -1,6 +1,6 @@
 """`fleet operation`."""
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
@@ -9,15 +9,17 @@ from fleet.cli.data_loss import Yes, confirm_deletes, must_ask
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
-from fleet.cli.names import resolve_instance
+from fleet.cli.names import name_as_typed, resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sorting import SortOptions
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.short_ids import shortened
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")
 STATES: Final = list(OperationState)
+BRIEF_COLUMNS: Final = ("id", "kind", "state", "instance", "node", "created_at", "error")
 Uuid = Annotated[str, Argument(help="The operation's uuid")]
 
 
@@ -37,12 +39,22 @@ def list_operations(
     operations = cli.api.get_all("/operations", limit=read_limit, state=state, instance=instance, node=node)
     if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
         operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
+    if cli.output.is_brief:
+        operations = [_brief_row(cli, operation) for operation in operations]
     operations = order.ordered(cli.output, operations)[:limit]
     shows_throttle = cli.output.is_human and any(operation.get("throttle_percent") for operation in operations)
-    columns = (*COLUMNS, "throttle_percent") if shows_throttle else COLUMNS
+    columns = list(BRIEF_COLUMNS if cli.output.is_brief else COLUMNS)
+    if shows_throttle:
+        columns.append("throttle_percent")
     cli.output.listing(operations, columns, title="operations")
     if not operations:
         note_unknown_node(cli, node)
+
+
+def _brief_row(cli: CliContext, operation: dict[str, Any]) -> dict[str, Any]:
+    name = operation.get("instance_name")
+    instance = name_as_typed(cli, operation["namespace"], name) if name else shortened(operation["instance_uuid"])
+    return operation | {"id": shortened(operation["uuid"]), "instance": instance}
 
 
 @app.command()

@@ -10,7 +10,7 @@ from fleet.cli import completion, sizes, snapshot_verification
 from fleet.cli.commands import snapshot_policy
 from fleet.cli.data_loss import Yes, must_ask
 from fleet.cli.flags import CommandGroup
-from fleet.cli.names import find_snapshot, instance_path, split
+from fleet.cli.names import find_snapshot, instance_path, name_as_typed, split
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
@@ -42,6 +42,7 @@ COLUMNS: Final = (
     "added_mb",
     "spoiled",
 )
+BRIEF_COLUMNS: Final = ("name", "instance", "state", "size_mb", "taken_at")
 Snapshot = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)]
 Namespace = Annotated[str | None, Option(help="Only in this namespace")]
 
@@ -101,14 +102,26 @@ def list_snapshots(
 ) -> None:
     """List snapshots by name; in a pipe, newest first. Later scheduled snapshots replace those that are `rotating`.
 
-    `size_mb` counts all files that a snapshot needs, and `added_mb` only its own. Damage makes it `spoiled`.
+    `size_mb` counts all files that a snapshot needs, and `added_mb` in --verbose only its own. Damage makes it `spoiled`.
     """
     if instance is not None:
         namespace, instance = split(instance, namespace)
     snapshots = cli.api.get_all("/snapshots", limit=order.rows_to_read(limit), instance=instance, namespace=namespace)
     if not cli.output.is_json:
         snapshots = [snapshot | _sizes_mb(snapshot) for snapshot in snapshots]
-    cli.output.listing(order.ordered(cli.output, snapshots, BY_NAME)[:limit], COLUMNS, title="snapshots")
+    if cli.output.is_brief:
+        snapshots = [_brief_row(cli, snapshot) for snapshot in snapshots]
+    snapshots = order.ordered(cli.output, snapshots, BY_NAME)[:limit]
+    cli.output.listing(snapshots, BRIEF_COLUMNS if cli.output.is_brief else COLUMNS, title="snapshots")
+
+
+def _brief_row(cli: CliContext, snapshot: dict[str, Any]) -> dict[str, Any]:
+    marks = [mark for mark in ("rotating", "spoiled") if snapshot.get(mark)]
+    return snapshot | {
+        "name": name_as_typed(cli, snapshot["namespace"], snapshot["name"]),
+        "instance": snapshot["instance_name"],
+        "state": ", ".join([snapshot["state"], *marks]),
+    }
 
 
 @app.command()
