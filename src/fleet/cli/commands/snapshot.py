@@ -102,7 +102,8 @@ def list_snapshots(
 ) -> None:
     """List snapshots by name; in a pipe, newest first. Later scheduled snapshots replace those that are `rotating`.
 
-    `size_mb` counts all files that a snapshot needs, and `added_mb` in --verbose only its own. Damage makes it `spoiled`.
+    `size_mb` counts all files that a snapshot needs; --verbose adds `added_mb`, which counts only its own.
+    Damage makes a snapshot `spoiled`.
     """
     if instance is not None:
         namespace, instance = split(instance, namespace)
