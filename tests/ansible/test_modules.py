@@ -114,6 +114,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         "placement_rules": [rule],
         "restart": False,  # as YAML reads `no`
         "shutdown_seconds": 120,
+        "notes": "Ask Ann\nfirst\n",
         "snapshot_policy": False,  # and `off`
         "disk_iops": 500,
         "protected": True,
@@ -121,6 +122,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     read_only = {"api_key_file": str(controller.home / "reader.key")}
     (controller.home / "reader.key").write_text(admin.keys.create("system", "reader", read_only=True).key)
     changes = {"tags": {"role": "shop"}, "cpus": 2, "disk_gb": 3, "snapshot_policy": "on", "state": "stopped"}
+    changes["notes"] = ""
     played = controller.play(
         {
             "changed: check a create": web(check=True, **whole, **read_only),
@@ -149,6 +151,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     assert_outcomes(played)
     created = played["changed: create"]["instance"]
     assert (created["state"], created["protected"]) == ("running", True)
+    assert (created["notes"], played["changed: change"]["instance"]["notes"]) == ("Ask Ann\nfirst\n", "")
     assert created["snapshot_policy"] == "off"
     assert played["changed: change"]["instance"]["snapshot_policy"] == "on"
     assert created["tags"] == {"role": "web", "version": "7", "public": "true", "release": "1.5"}

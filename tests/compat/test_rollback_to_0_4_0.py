@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from fleet.cli.app import run
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db import migrate
 from tests.compat.installation import FIFTH, NODES, Installation, from_releases
@@ -88,3 +89,16 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
     assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
     assert rig.differences() == []
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
+
+
+@from_releases(FIFTH)
+def test_command_on_a_terminal_deletes_through_the_earlier_api(fleet: Installation, monkeypatch) -> None:
+    """It asks for CONFIRM_DATA_LOSS, on a route that this API lacks."""
+    fleet.add_nodes()
+    fleet.create("web", "n1")
+    monkeypatch.setenv("FLEET_URL", f"http://127.0.0.1:{fleet.api.port}")
+    monkeypatch.setenv("FLEET_KEY_FILE", str(fleet.rig.folder / "admin.key"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(fleet.rig.folder))
+    monkeypatch.setattr("fleet.cli.question.has_terminal", lambda: True)
+
+    assert run(["instance", "delete", "web", "--wait"]) == 0

@@ -330,6 +330,16 @@ def test_use_of_the_snapshot_policy_changes_in_place(before, after, sent) -> Non
     assert update_body(prior, plan.state) == {"snapshot_policy": sent}
 
 
+@pytest.mark.parametrize(("before", "after", "sent"), [(None, "a\nb\n", "a\nb\n"), ("a", None, "")])
+def test_notes_change_in_place(before, after, sent) -> None:
+    prior = stored(notes=before)
+
+    plan = INSTANCE.plan_update(prior, config(notes=after))
+
+    assert request_body(prior).get("notes") == before  # compat(0.4.0): its API refuses the field
+    assert (plan.replaced_by, update_body(prior, plan.state)) == ([], {"notes": sent})
+
+
 @pytest.mark.parametrize(("wanted", "sent"), [(None, {}), (0, {"disk_iops": 0}), (50, {"disk_iops": 50})])
 def test_limit_from_a_ceiling_stays_unless_it_is_configured(wanted, sent) -> None:
     prior = stored() | {"disk_iops": 100}

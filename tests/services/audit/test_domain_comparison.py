@@ -7,6 +7,7 @@ import threading
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -383,6 +384,11 @@ def test_commands_work_with_real_worker_and_api(
     )
     assert "adopt it first" in fleet("ctl audit-domains --delete mail")[1]["detail"]
     assert fleet("ctl audit-domains --delete mail --adopt forgotten")[0] == 2
+    assert fleet("ctl set-config CONFIRM_DATA_LOSS true")[0] == 0
+    with monkeypatch.context() as terminal:
+        terminal.setattr("sys.stdin", Mock(isatty=lambda: True, readline=lambda: "n\n"))
+        terminal.setattr("sys.stderr.isatty", lambda: True)
+        assert fleet("ctl audit-domains --delete forgotten")[0] == 2
     assert (fleet("ctl rebuild-ledger --dry-run")[0], rig.charges(forgotten.uuid)) == (0, [])
     assert fleet("ctl rebuild-ledger")[1]["items"][0]["result"] == "restored"
     assert fleet("instance adopt n1 mail")[1]["origin"] == "adopted"
