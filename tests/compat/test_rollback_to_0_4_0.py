@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from fleet.cli.app import run
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db import migrate
 from tests.compat.installation import FIFTH, NODES, Installation, from_releases
@@ -39,6 +40,23 @@ def use_and_leave_dual_stack(fleet: Installation) -> None:
     fleet.create("dual", "n1", networks=["own"])
 
 
+def use_and_leave_notes(fleet: Installation) -> None:
+    fleet.finish("PATCH", "/instances/before", notes="Ask Ann first")
+    assert in_use(fleet) == {"notes"}
+
+    fleet.finish("PATCH", "/instances/before", notes="")
+
+
+def use_and_leave_guards(fleet: Installation) -> None:
+    keys = ("CONFIRM_DATA_LOSS", "UNIQUE_NAMES")
+    for key in keys:
+        fleet.call("PUT", f"/admin/config/{key}", value=True)
+    assert in_use(fleet) == {"questions before a loss of data", "unique names"}
+
+    for key in keys:
+        fleet.call("DELETE", f"/admin/config/{key}")
+
+
 @from_releases(FIFTH)
 def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation) -> None:
     rig = fleet.rig
@@ -48,7 +66,7 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
     migrate.migrate(rig.db)
     fleet.restart("reconciler", "api", "resources", *NODES)
 
-    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack):
+    for step in (use_and_leave_inherited_settings, use_and_leave_dual_stack, use_and_leave_notes, use_and_leave_guards):
         step(fleet)
         assert in_use(fleet) == set()
     # None of this blocks, so the earlier release must cope with what it stores.
@@ -71,3 +89,16 @@ def test_rollback_is_refused_until_each_feature_is_given_up(fleet: Installation)
     assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
     assert rig.differences() == []
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
+
+
+@from_releases(FIFTH)
+def test_command_on_a_terminal_deletes_through_the_earlier_api(fleet: Installation, monkeypatch) -> None:
+    """It asks for CONFIRM_DATA_LOSS, on a route that this API lacks."""
+    fleet.add_nodes()
+    fleet.create("web", "n1")
+    monkeypatch.setenv("FLEET_URL", f"http://127.0.0.1:{fleet.api.port}")
+    monkeypatch.setenv("FLEET_KEY_FILE", str(fleet.rig.folder / "admin.key"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(fleet.rig.folder))
+    monkeypatch.setattr("fleet.cli.question.has_terminal", lambda: True)
+
+    assert run(["instance", "delete", "web", "--wait"]) == 0

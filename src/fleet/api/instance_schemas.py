@@ -134,6 +134,7 @@ class InstanceAnswer(ResponseModel):
     snapshot_keep: int = Field(description="The number of scheduled snapshots that are kept")
     snapshot_policy: PolicyUse = source("request.snapshot_policy", PolicyUse.ON, "`off`: no policy covers it")
     tags: dict[str, str]
+    notes: str = source("request.notes", "", "Free text")
     metadata: dict[str, Any]
     protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
     placement: PlacementAnswer = source("request.placement", PlacementAnswer())
@@ -234,7 +235,11 @@ class InstanceSearch(Paging):
     name: Name | None = None
     uuid: list[UUID] = Field([], max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")
     namespace: Name | None = None
-    search: str = Field("", max_length=255, description="a part of the name, or a uuid prefix of 8+ characters")
+    search: str = Field(
+        "",
+        max_length=255,
+        description="a part of the name, an IP or MAC address or a part of one, or a uuid prefix of 8+ characters",
+    )
     tag: list[Annotated[str, Field(max_length=2000)]] = Field(
         [], max_length=TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"
     )

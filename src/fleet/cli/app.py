@@ -22,7 +22,6 @@ from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
-from fleet.cli.plain_words import in_plain_words
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
@@ -31,6 +30,7 @@ from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 from fleet.model.spelling import did_you_mean
 from fleet.names import SYSTEM
+from fleet.sentences.plain_words import in_plain_words
 
 COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),
@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
     "status": ("cli.commands.status:status", "Show troubles, and whether the fleet could lose a host (admin only)."),
+    "audit": ("cli.commands.audit:audit", "List who has changed what (admin only)."),
     "notify": ("cli.commands.notify:app", "Test the notifications, and mute a condition (admin only)."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
@@ -159,7 +160,9 @@ def global_options(
     as_json: Annotated[bool, Option("--json", help="Print JSON")] = False,
     simple: Annotated[bool, Option("--simple", help="Print comma-separated lines for shell scripts")] = False,
     as_csv: Annotated[bool, Option("--csv", help="Print CSV for spreadsheets")] = False,
-    verbose: Annotated[bool, Option("--verbose", help="Show a refusal in full, as a pipe gets it")] = False,
+    verbose: Annotated[
+        bool, Option("--verbose", help="Show every field, event and detail of a refusal, as a pipe gets them")
+    ] = False,
     version: Annotated[bool, Option("--version", help="Print version", callback=_print_version, is_eager=True)] = False,
 ) -> None:
     """Place instances on nodes, explain the placements and operate the cluster."""

@@ -3,6 +3,7 @@
 | reference        | means                                                                                 |
 |------------------|---------------------------------------------------------------------------------------|
 | a uuid           | that object                                                                           |
+| a short id       | likewise, unless it is a name (`model/short_ids.py`)                                  |
 | `NAMESPACE/NAME` | the object of that name in that namespace                                             |
 | a bare name      | the caller's own object; else, for the admin, another namespace's, which is announced |
 
@@ -50,10 +51,11 @@ def resolve_instance(cli: CliContext, reference: str, *, question: str | None = 
                 raise describe_refusal(problem, f"/instances/{segment(reference)}", None)
             raise CliRefusal(problem, hints=[f"List them: fleet instance list --namespace {namespace}"])
         return instance.uuid
-    if cli.namespace != SYSTEM or _is_uuid(name):
+    if cli.namespace != SYSTEM or is_uuid(name):
         return name
     found = cli.api.get(f"/instances/{name}")
-    announce_foreign(cli, "instance", found, question)
+    if found["name"] == name:
+        announce_foreign(cli, "instance", found, question)
     return str(found["uuid"])
 
 
@@ -64,7 +66,7 @@ def instance_path(cli: CliContext, reference: str, *, question: str | None = Non
 def find_snapshot(cli: CliContext, reference: str, namespace: str | None, *, question: str | None = None) -> Any:
     namespace, name = split(reference, namespace)
     found = cli.api.get(f"/snapshots/{segment(name)}", namespace=namespace)
-    if namespace is None and not _is_uuid(name):
+    if namespace is None and found["name"] == name:
         announce_foreign(cli, "snapshot", found, question)
     return found
 
@@ -72,6 +74,11 @@ def find_snapshot(cli: CliContext, reference: str, namespace: str | None, *, que
 def resolve_source(cli: CliContext, reference: str) -> str:
     """For a snapshot that an instance is to get. The API looks a bare name up in the namespace of that instance."""
     return str(find_snapshot(cli, reference, None)["uuid"]) if "/" in reference else reference
+
+
+def name_as_typed(cli: CliContext, namespace: str, name: str) -> str:
+    """Return how the caller writes this name. It saves a narrow table the column of namespaces."""
+    return name if namespace == cli.namespace else f"{namespace}/{name}"
 
 
 def announce_foreign(cli: CliContext, kind: str, found: Mapping[str, Any], question: str | None) -> None:
@@ -83,7 +90,7 @@ def announce_foreign(cli: CliContext, kind: str, found: Mapping[str, Any], quest
         raise Misused("nothing was changed", f"with the name {full_name}, fleet does not ask")
 
 
-def _is_uuid(text: str) -> bool:
+def is_uuid(text: str) -> bool:
     try:
         UUID(text)
     except ValueError:

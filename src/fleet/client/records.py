@@ -98,6 +98,7 @@ class Instance(Record):
     snapshot_keep: int
     snapshot_policy: str = ""
     tags: dict[str, str]
+    notes: str = ""
     metadata: dict[str, Any]
     protected: bool
     placement: Placement
@@ -276,6 +277,8 @@ class Event(Record):
     level: str
     message: str
     payload: dict[str, Any]
+    sentence: str | None = None  # compat(0.4.0): its API has neither this nor the next
+    routine: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -437,6 +440,7 @@ class Node(Record):
     block: Block | None = None
     gpus: list[dict[str, Any]]
     mig_instances: list[dict[str, Any]]
+    host: dict[str, Any] | None = None
     worker: dict[str, Any] | None
     ranks_last_until: datetime | None
     return_state: str | None = None

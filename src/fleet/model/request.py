@@ -50,9 +50,11 @@ from fleet.model.stored_request import StoredRequest
 from fleet.model.supply import Need
 from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, Cdroms, VirtualHardware
 
+DEFAULT_NAME = "instance"
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
 METADATA_BYTES_MAX = 64 * 1024
+NOTES_CHARACTERS_MAX = 8192
 
 is_name = is_label  # names of instances, nodes and namespaces have the syntax of labels
 
@@ -130,6 +132,9 @@ Arch = Annotated[str, AfterValidator(parse_arch)]
 GpuKind = Annotated[str, AfterValidator(parse_kind)]
 GpuProfile = Annotated[str, AfterValidator(parse_profile)]
 Text = Annotated[str, Field(max_length=1000)]
+Notes = Annotated[
+    str, Field(max_length=NOTES_CHARACTERS_MAX, description=f"Free text, at most {NOTES_CHARACTERS_MAX} characters")
+]
 Amount = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
 Labels = Annotated[dict[str, str], BeforeValidator(partial(parsed, parse_labels, path="labels"))]
 Tags = Annotated[dict[str, str], BeforeValidator(partial(parsed, _tags, path="tags"), dict[str, str] | list[str])]
@@ -186,7 +191,7 @@ class Placement(StrictModel):
 class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""
 
-    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = "instance"
+    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = DEFAULT_NAME
     namespace: Annotated[Name | None, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = None
     cpus: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(ge=1, le=CPUS_MAX)
     memory_mb: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
@@ -262,6 +267,7 @@ class InstanceRequest(StrictModel):
     tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
         default_factory=dict
     )
+    notes: Annotated[Notes, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NONE, Ranking.OWN] = ""
     affinity: Annotated[Affinity, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = None
     # Placement reads only its affinity, which a restart forecast takes as `affinity`.
     metadata: Annotated[Metadata, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = None
@@ -308,7 +314,7 @@ class InstanceRequest(StrictModel):
         default=False, exclude=True, description="Move other instances if needed; admin only"
     )
     unique_name: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = Field(
-        default=False, exclude=True, description="Refuse a name that the namespace already uses"
+        default=False, exclude=True, description="Refuse a name that the namespace already uses, as `UNIQUE_NAMES` does"
     )
     external: Annotated[bool, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = Field(
         default=False, description="Only reserve capacity: the caller creates the machine"

@@ -1,9 +1,10 @@
 """`fleet instance`."""
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
@@ -17,6 +18,7 @@ from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
 from fleet.cli.commands.ssh import ssh
 from fleet.cli.console_log import print_log
+from fleet.cli.data_loss import Yes, confirm_deletes, confirm_fewer_snapshots, must_ask
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
@@ -26,18 +28,19 @@ from fleet.cli.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
-from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
+from fleet.cli.names import instance_path, name_as_typed, resolve_instance, resolve_source, split
 from fleet.cli.network_option import merged
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.question import agrees, has_terminal
 from fleet.cli.refusal_text import REFUSALS, room_lines
-from fleet.cli.resize_text import describe_resize, target_size
+from fleet.cli.resize_text import describe_planned_resize, describe_resize, target_size
 from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
-from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
+from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
+from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.state_text import describe_state
 from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
 from fleet.cli.update_options import UpdateOptions
@@ -46,13 +49,18 @@ from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.short_ids import shortened
 from fleet.names import qualified
+
+if TYPE_CHECKING:
+    from fleet.client import Instance as InstanceRecord
 
 app = CommandGroup()
 app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of an instance.")
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
+BRIEF_COLUMNS: Final = ("name", "state", "node", "address", "cpus", "memory_mb", "disk_gb", "id")
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
@@ -117,6 +125,8 @@ def create(
     """Create an instance on the best node with enough capacity."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.sized_body(cli) | ({"make_room": True} if make_room else {})
+    if not body.get("external"):
+        warn_of_little_memory(body.get("memory_mb"))
     if waiting.wait_for_address:
         if body.get("external"):
             raise Misused("--wait-for-address cannot be combined with --external: fleet sees no guest")
@@ -178,6 +188,7 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
 @app.command("list")
 def list_instances(
     cli: CliContext,
+    order: SortOptions,
     *,
     state: Annotated[
         str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING, PAUSED])
@@ -185,30 +196,40 @@ def list_instances(
     node: Annotated[str | None, completion.node_option("Only on this node")] = None,
     all_nodes: Annotated[bool, Option("--all", help="Ignore the selection of `fleet node use`")] = False,
     name: Annotated[str | None, Option(help="Only with this name", autocompletion=completion.instances)] = None,
-    search: Annotated[str | None, Option(help="Only if the name contains this, or the uuid starts with it")] = None,
+    search: Annotated[str | None, Option(help="A part of a name or an address, or the start of a uuid")] = None,
     tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="Only with this tag; repeatable")] = None,
     namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List instances, newest first. Deleted instances appear only with --state deleted."""
+    """List instances by name; in a pipe, newest first. Deleted instances appear only with --state deleted."""
     if name is not None:
         namespace, name = split(name, namespace)
     if node is None and not all_nodes and (node := node_scope.load(cli)):
         note(f"only node {node}, as selected with `fleet node use`; --all shows every node")
-    instances = cli.api.get_all(
-        "/instances", limit=limit, state=state, node=node, name=name, search=search, tag=tag, namespace=namespace
-    )
+    filters: dict[str, Any] = {"state": state, "node": node, "name": name, "search": search, "tag": tag}
+    instances = cli.api.get_all("/instances", limit=order.rows_to_read(limit), namespace=namespace, **filters)
     if cli.output.is_human:
         instances = [{**one, "state": describe_state(one), "address": str(endpoint_of(one) or "")} for one in instances]
-    cli.output.listing(instances, TABLE_COLUMNS if cli.output.is_human else COLUMNS, title="instances")
+    if cli.output.is_brief:
+        instances = [_brief_row(cli, instance) for instance in instances]
+        columns: Sequence[str] = BRIEF_COLUMNS
+    else:
+        columns = TABLE_COLUMNS if cli.output.is_human else COLUMNS
+    instances = order.ordered(cli.output, instances, BY_NAME)[:limit]
+    cli.output.listing(instances, columns, title="instances")
     print_waits(cli.output, instances)
     if not instances:
         note_unknown_node(cli, node)
 
 
+def _brief_row(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, Any]:
+    name = name_as_typed(cli, instance["namespace"], instance["name"])
+    return {**instance, "name": name, "id": shortened(instance["uuid"])}
+
+
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
-    """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
+    """Show an instance's state, uptime, addresses, size, disks and last snapshot. --verbose shows every field."""
     found = cli.api.get(instance_path(cli, instance))
     print_instance(cli, found)
     print_login(cli, found)
@@ -226,11 +247,17 @@ def update(
     force: Annotated[bool, Option("--force", help="Go ahead even if it breaks a constraint")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
     exit_code: ExitCode = False,
+    yes: Yes = False,
 ) -> None:
-    """Change an instance's name, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
+    """Change its name, notes, tags, constraints, protection, restart policy, devices, networks or limits (admin)."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
-    path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)
+    keep = body.get("snapshot_keep")
+    path = instance_path(cli, instance, question="Let its older snapshots go?" if keep and not yes else None)
+    if keep and not dry_run and must_ask(cli, yes=yes):
+        found = cli.api.get(path)
+        if keep < found["snapshot_keep"]:
+            confirm_fewer_snapshots(qualified(found["namespace"], found["name"]), keep)
     if options.tags_without_value:
         options.require_no_lost_value(cli.api.get(path)["tags"])
     if "fixed_addresses" in body:
@@ -257,7 +284,7 @@ def events(
     why: Annotated[bool, Option("--why", help="Only explain how affinity affected the placement")] = False,
     expected: Annotated[str | None, Option(help="With --why: expected node", autocompletion=completion.nodes)] = None,
 ) -> None:
-    """Show the last 1000 events of an instance. --verbose adds each step of its placements, and --json all figures."""
+    """Show the last 1000 events of an instance. --verbose adds the routine ones, and the stored fields."""
     if why and options != EventOptions():
         raise Misused("--why cannot be combined with event filters")
     if expected is not None and not why:
@@ -278,7 +305,7 @@ def delete(
     *,
     instances: OptionalInstances = None,
     tags: TagOptions,
-    yes: Annotated[bool, Option("--yes", help="With --tag: do not ask")] = False,
+    yes: Annotated[bool, Option("--yes", help="Do not ask; with --tag, required without a terminal")] = False,
     waiting: WaitOptions,
     delete_disks: Annotated[bool, Option("--delete-disks", help="Also delete the disks of adopted guests")] = False,
 ) -> None:
@@ -286,13 +313,15 @@ def delete(
     tagged = tags.select(cli, has_names=bool(instances), with_deleting=True)
     if tagged and not yes:
         confirm_delete(tagged)
+    asks = not tagged and must_ask(cli, yes=yes)
     _change(
         cli,
         instances or tagged,
         waiting,
         "?delete_disks=true" if delete_disks else "",
         method="DELETE",
-        question="Delete it with its disks?",
+        question=None if yes else "Delete it with its disks?",
+        confirm=partial(confirm_deletes, with_adopted_disks=delete_disks) if asks else None,
     )
 
 
@@ -383,7 +412,7 @@ def restore(
     instance: Instance,
     waiting: WaitOptions,
     snapshot: Annotated[str, Option(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)],
-    yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
+    yes: Yes = False,
     disk: Annotated[
         list[str] | None, Option(metavar="NAME", help="Restore only this disk; repeatable. The root disk is `root`")
     ] = None,
@@ -392,7 +421,9 @@ def restore(
     resolved = resolve_instance(cli, instance)
     snapshot = resolve_source(cli, snapshot)
     if not yes and has_terminal():
-        snapshot = _confirmed_snapshot(cli, instance, resolved, snapshot, disk)
+        target = cli.api.instances.get(resolved)
+        resolved = target.uuid
+        snapshot = _confirmed_snapshot(cli, instance, target, snapshot, disk)
     body: dict[str, Any] = {"snapshot": snapshot}
     if disk:  # compat(0.3.0): its API refuses the field
         body["disks"] = disk
@@ -407,18 +438,21 @@ app.command()(recreate)
 app.command("import", epilog=IMPORT_EXAMPLES)(import_instance)
 
 
-def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:
-    """Ask once if the snapshot is of another instance, or a bare name has led to another namespace.
+def _confirmed_snapshot(
+    cli: CliContext, typed: str, target: "InstanceRecord", snapshot: str, disks: list[str] | None
+) -> str:
+    """Ask once for the snapshot of another instance, a bare name of another namespace, or CONFIRM_DATA_LOSS.
 
     Return the snapshot's uuid, because its name may pass to another snapshot meanwhile.
     """
-    target = cli.api.instances.get(resolved)
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
     full_name = qualified(target.namespace, target.name)
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
         hint = f"its own snapshots: fleet snapshot list --instance {full_name}"
+    elif must_ask(cli, yes=False):
+        hint = ""
     elif typed == target.name and target.namespace != cli.namespace:
         hint = f"with the name {full_name}, fleet does not ask"
     else:
@@ -499,21 +533,35 @@ def migrate(
 
 
 @app.command()
-def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting: WaitOptions) -> None:
+def resize(
+    cli: CliContext,
+    instance: Instance,
+    options: ResizeOptions,
+    waiting: WaitOptions,
+    *,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would fit, and when it would apply")] = False,
+    exit_code: ExitCode = False,
+) -> None:
     """Change the size of an instance. It migrates if the increase does not fit on its node.
 
     A running guest grows live up to its --max-cpus and --max-memory, and shrinks live if it cooperates.
     Other changes apply at its next start or reboot. Stop a guest to change its cores, huge pages or devices.
     """
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
     hardware = without_none(dedicated=options.dedicated, huge_pages_mb=options.huge_pages)
     if all(amount is None for amount in size.values()) and not options.resource and not hardware:
         raise Misused(
             "missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G, or --resource licence=2"
         )
-    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if options.resource else None)
+    may_lose_devices = options.resource and not dry_run
+    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if may_lose_devices else None)
     resources = resized_resources(options.resource, lambda: cli.api.get(path))
     size = absolute(size, lambda: target_size(cli.api.get(path)))
+    warn_of_little_memory(size["memory_mb"])
+    if dry_run:
+        _preview_resize(cli, instance, cli.api.get(path), {**size, **resources, **hardware}, exit_code=exit_code)
+        return
     body = {**size, **resources, **hardware, "deadline_seconds": options.deadline}
     try:
         answer = cli.api.request("POST", f"{path}/resize", body)
@@ -581,6 +629,24 @@ def _preview_create(cli: CliContext, body: dict[str, Any], *, exit_code: bool) -
         raise Exit(REFUSED)
 
 
+def _preview_resize(
+    cli: CliContext, name: str, instance: Mapping[str, Any], change: Mapping[str, Any], *, exit_code: bool
+) -> None:
+    body = {"instance": instance["uuid"], "reason": "resize", **without_none(**change)}
+    explanation = cli.api.request("POST", "/placements/explain", body)
+    would_fail = is_refused(explanation) or explanation.get("obstacle")
+    if would_fail or not cli.output.is_human:
+        print_explanation(cli.output, explanation)
+    else:
+        _warn(cli, explanation)
+        cli.output.text(describe_planned_resize(name, instance, change, explanation["ranked"]))
+        if cli.output.is_verbose:
+            cli.output.text()
+            print_explanation(cli.output, explanation)
+    if exit_code and would_fail:
+        raise Exit(REFUSED)
+
+
 def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
     """Print an answer's warnings at once, before any wait. Only JSON output keeps them in the answer."""
     for warning in answer.get("warnings", ()):
@@ -598,18 +664,26 @@ def _change(
     *,
     method: str = "POST",
     question: str | None = None,
+    confirm: Callable[[list[dict[str, Any]]], None] | None = None,
 ) -> None:
-    """Apply one action to each instance. A refusal does not stop the others."""
+    """Apply one action to each instance. A refusal does not stop the others. `confirm` gets all that were found."""
     names = list(dict.fromkeys(targets))
     tagged = targets if isinstance(targets, Mapping) else {}
     paths = {}
+    found = []
     accepted = {}
     errors: dict[str, Failure] = {}
     for name in names:  # all questions come before the first change
         try:
-            paths[name] = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
+            path = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
+            if confirm is not None:  # the name may pass to another instance while the user thinks
+                found.append(cli.api.get(path))
+                path = f"/instances/{found[-1]['uuid']}"
+            paths[name] = path
         except (CliRefusal, ApiError, UnexpectedResponse) as error:
             errors[name] = error
+    if confirm is not None:
+        confirm(found)
     instance = None
     is_booting = False
     for name, path in paths.items():

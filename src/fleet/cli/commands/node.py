@@ -13,12 +13,14 @@ from typer import Argument, Exit, Option
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.task import Wait, report
+from fleet.cli.data_loss import Yes, must_ask
 from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.hardware_text import print_hardware
 from fleet.cli.names import announce_foreign, resolve_instance, resolve_source
+from fleet.cli.node_text import BLOCK_STATES, describe_node_state, lacks_worker, node_summary
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
@@ -26,6 +28,7 @@ from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
 from fleet.model.resources import DIMENSIONS
@@ -38,7 +41,7 @@ RESOURCE_FIELDS: Final = (
     *("hardware_resources", "hardware", "storage_pools"),
 )
 MEASURED: Final = (
-    *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
+    *("host", "metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
     *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block", "return_state"),
     *RESOURCE_FIELDS[1:],
 )
@@ -47,14 +50,8 @@ GPU_TABLES: Final = {
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
 BLOCK_COLUMNS: Final = ("name", "state", "addresses", "removed", "requested_at", "reason")
-BLOCK_STATES: Final = {"pending": "not yet blocked", "blocked": "blocked", "lifting": "being unblocked"}
-RETURN_STATES: Final = {
-    "switch_on": "to be switched on",
-    "awaited": "return awaited",
-    "probation": "in probation",
-    "last_resort": "last resort",
-}
 NAMES_SHOWN_MAX: Final = 4
+GUESTS_SHOWN_MAX: Final = 50
 FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
@@ -133,9 +130,18 @@ class EvacuateOptions:
     def __post_init__(self) -> None:
         require_dry_run(exit_code=self.exit_code, dry_run=self.dry_run)
 
+    @property
+    def losses(self) -> list[str]:
+        losses = []
+        if self.restore or self.snapshot:
+            losses.append("a restored instance loses what it has written since its snapshot")
+        if self.rebuild:
+            losses.append("a rebuilt instance loses all data on its local disks")
+        return losses
+
 
 @app.command("list")
-def list_nodes(cli: CliContext) -> None:
+def list_nodes(cli: CliContext, order: SortOptions) -> None:
     """List nodes with their committed resources and limits."""
     nodes = cli.api.get_all("/nodes")
     for node in () if cli.output.is_json else nodes:
@@ -145,23 +151,12 @@ def list_nodes(cli: CliContext) -> None:
             node.update(
                 {name: f"{used}/{'∞' if limit is None else limit}", f"used_{name}": used, f"limit_{name}": limit}
             )
-        if cli.output.is_human and _lacks_worker(node):
-            node["state"] += ", no worker"
-        if cli.output.is_human and _emulates(node):
-            node["state"] += ", emulated"
-        if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
-            node["state"] += ", pool offline"
-        if cli.output.is_human and node.get("block"):
-            node["state"] += f", {BLOCK_STATES[node['block']['state']]}"
-        if cli.output.is_human and node.get("return_state"):
-            node["state"] += f", {RETURN_STATES[node['return_state']]}"
-        if cli.output.is_human and node.get("pressed_for"):
-            node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
-        if cli.output.is_human and node.get("ranks_last_until"):
-            node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
+        if cli.output.is_human:
+            node["state"] = describe_node_state(node)
     amounts = list(DIMENSIONS)
     if cli.output.form is OutputFormat.CSV:  # A spreadsheet would read 4/12 as a date.
         amounts = [f"{part}_{name}" for name in DIMENSIONS for part in ("used", "limit")]
+    nodes = order.ordered(cli.output, nodes, ["name"])
     cli.output.listing(nodes, (*STATUS, "sample_age_seconds", *amounts), title="nodes")
 
 
@@ -179,7 +174,7 @@ def spawns(
 
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
-    """Show a node's settings, last sample, capacity, storage pools, custom resources, NUMA cells and GPUs."""
+    """Show a node's machine, use, guests, pools, NUMA cells and GPUs. --verbose adds its whole last sample."""
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
     from fleet.model.sample import HARDWARE_PROBLEMS
 
@@ -192,15 +187,11 @@ def show(cli: CliContext, name: Name) -> None:
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
     node["metrics"].pop("storage_pools", None)  # they have a table
-    if worker := node["worker"]:
-        for key in ("machines", "cpu_models", "cpu_features"):
-            worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
-        worker["landing"] = (worker.get("landing") or {}).get("uri")
-        worker.pop("landing_cpus", None)
-        worker.pop("landing_access", None)
-    elif _lacks_worker(node):
-        node["worker"] = "no worker"
-    output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+    worker = node["worker"]
+    if output.is_brief:
+        output.record(node_summary(node, cli.api.get_all("/instances", limit=GUESTS_SHOWN_MAX, node=name)))
+    else:
+        _print_every_field(output, node)
     print_pools(output, {name: node})
     _print_resources(output, node)
     if node.get("hardware"):  # compat(0.2.0): its API has none
@@ -409,7 +400,7 @@ def undrain(cli: CliContext, name: Name) -> None:
 
 
 @app.command()
-def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False) -> None:
+def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False, yes: Yes = False) -> None:
     """Restart a dead node's instances from shared storage. Others stay lost, unless restored or rebuilt."""
     if not (options.fenced or options.dry_run):
         remedy = f"power it off, then confirm that: fleet node evacuate {name} --fenced"
@@ -420,11 +411,14 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     if options.restore:  # compat(0.1.0): its API refuses the field
         body["restore"] = True
     if options.snapshot:
-        question = None if options.dry_run else "Give it the disks of that snapshot?"
+        question = None if options.dry_run or yes else "Give it the disks of that snapshot?"
         body["snapshots"] = {
             _instance_on(cli, name, instance, question): resolve_source(cli, snapshot)
             for instance, snapshot in _chosen_snapshots(options.snapshot).items()
         }
+    if options.losses and not options.dry_run and must_ask(cli, yes=yes):
+        loss = f"on node {name}, {'; '.join(options.losses)}. --dry-run lists the instances"
+        confirm_loss(loss, "Evacuate it?")
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
@@ -556,6 +550,18 @@ def _path(name: str) -> str:
     return f"/nodes/{segment(name)}"
 
 
+def _print_every_field(output: Output, node: dict[str, Any]) -> None:
+    if worker := node["worker"]:
+        for key in ("machines", "cpu_models", "cpu_features"):
+            worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
+        worker["landing"] = (worker.get("landing") or {}).get("uri")
+        worker.pop("landing_cpus", None)
+        worker.pop("landing_access", None)
+    elif lacks_worker(node):
+        node["worker"] = "no worker"
+    output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+
+
 def _print_settings(output: Output, node: dict[str, Any]) -> None:
     output.record({key: value for key, value in node.items() if key not in MEASURED} if output.is_human else node)
 
@@ -569,11 +575,3 @@ def _print_resources(output: Output, node: dict[str, Any]) -> None:
     if rows:
         output.text()
         output.listing(rows, ("resource", "count", "used", "in_file"))
-
-
-def _emulates(node: dict[str, Any]) -> bool:
-    return node["worker"] is not None and node["worker"].get("emulated", False)
-
-
-def _lacks_worker(node: dict[str, Any]) -> bool:
-    return node["worker"] is None and node["backend"] not in {"", "simulated"}

@@ -1,27 +1,32 @@
 """`fleet operation`."""
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
 from fleet.cli.completion import instance_option, node_option
+from fleet.cli.data_loss import Yes, confirm_deletes, must_ask
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
-from fleet.cli.names import resolve_instance
+from fleet.cli.names import name_as_typed, resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.model.lifecycle import OperationState
+from fleet.cli.sorting import SortOptions
+from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.short_ids import shortened
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")
 STATES: Final = list(OperationState)
+BRIEF_COLUMNS: Final = ("id", "kind", "state", "instance", "node", "created_at", "error")
 Uuid = Annotated[str, Argument(help="The operation's uuid")]
 
 
 @app.command("list")
 def list_operations(
     cli: CliContext,
+    order: SortOptions,
     state: Annotated[str | None, Option(help=f"One of {', '.join(STATES)}", autocompletion=lambda: STATES)] = None,
     instance: Annotated[str | None, instance_option("Only for this instance")] = None,
     node: Annotated[str | None, node_option("Only on this node")] = None,
@@ -30,14 +35,26 @@ def list_operations(
     """List operations, newest first."""
     if instance is not None:
         instance = resolve_instance(cli, instance)
-    operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
+    read_limit = order.rows_to_read(limit)
+    operations = cli.api.get_all("/operations", limit=read_limit, state=state, instance=instance, node=node)
     if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
         operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
+    if cli.output.is_brief:
+        operations = [_brief_row(cli, operation) for operation in operations]
+    operations = order.ordered(cli.output, operations)[:limit]
     shows_throttle = cli.output.is_human and any(operation.get("throttle_percent") for operation in operations)
-    columns = (*COLUMNS, "throttle_percent") if shows_throttle else COLUMNS
+    columns = list(BRIEF_COLUMNS if cli.output.is_brief else COLUMNS)
+    if shows_throttle:
+        columns.append("throttle_percent")
     cli.output.listing(operations, columns, title="operations")
     if not operations:
         note_unknown_node(cli, node)
+
+
+def _brief_row(cli: CliContext, operation: dict[str, Any]) -> dict[str, Any]:
+    name = operation.get("instance_name")
+    instance = name_as_typed(cli, operation["namespace"], name) if name else shortened(operation["instance_uuid"])
+    return operation | {"id": shortened(operation["uuid"]), "instance": instance}
 
 
 @app.command()
@@ -47,9 +64,14 @@ def show(cli: CliContext, uuid: Uuid) -> None:
 
 
 @app.command()
-def retry(cli: CliContext, uuid: Uuid) -> None:
+def retry(cli: CliContext, uuid: Uuid, yes: Yes = False) -> None:
     """Retry a failed operation, except a resize, a fork, a migration or an evacuation."""
-    cli.output.record(cli.api.request("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
+    path = f"/operations/{uuid_segment(uuid, 'operation')}"
+    if must_ask(cli, yes=yes):
+        operation = cli.api.get(path)
+        if operation["kind"] == OperationKind.DELETE:
+            confirm_deletes([cli.api.get(f"/instances/{operation['instance_uuid']}")], with_adopted_disks=True)
+    cli.output.record(cli.api.request("POST", f"{path}/retry"))
 
 
 @app.command()

@@ -8,14 +8,17 @@ from typer import Argument, Option
 
 from fleet.cli import completion, sizes, snapshot_verification
 from fleet.cli.commands import snapshot_policy
+from fleet.cli.data_loss import Yes, must_ask
 from fleet.cli.flags import CommandGroup
-from fleet.cli.names import find_snapshot, instance_path, split
+from fleet.cli.names import find_snapshot, instance_path, name_as_typed, split
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
+from fleet.cli.question import confirm_loss
 from fleet.cli.refusal_text import REFUSALS
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
+from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.tag_selection import Tagged, TagOptions
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import UnexpectedResponse
@@ -23,6 +26,7 @@ from fleet.client.errors import reason
 from fleet.client.images import arch_of_file
 from fleet.client.snapshots import ROOT, ImportOptions, disk_of
 from fleet.model.image import Firmware
+from fleet.names import qualified
 
 app = CommandGroup()
 app.add_typer(snapshot_policy.app, name="policy", help="Take snapshots of all instances, in a nightly window.")
@@ -38,6 +42,7 @@ COLUMNS: Final = (
     "added_mb",
     "spoiled",
 )
+BRIEF_COLUMNS: Final = ("name", "instance", "state", "size_mb", "taken_at")
 Snapshot = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)]
 Namespace = Annotated[str | None, Option(help="Only in this namespace")]
 
@@ -90,20 +95,34 @@ def _create_each(cli: CliContext, tagged: Tagged, waiting: WaitOptions, suffix: 
 @app.command("list")
 def list_snapshots(
     cli: CliContext,
+    order: SortOptions,
     instance: Annotated[str | None, completion.instance_option("Only of this instance, even if it is deleted")] = None,
     namespace: Namespace = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
-    """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`.
+    """List snapshots by name; in a pipe, newest first. Later scheduled snapshots replace those that are `rotating`.
 
-    `size_mb` counts all files that a snapshot needs, and `added_mb` only its own. Damage makes it `spoiled`.
+    `size_mb` counts all files that a snapshot needs; --verbose adds `added_mb`, which counts only its own.
+    Damage makes a snapshot `spoiled`.
     """
     if instance is not None:
         namespace, instance = split(instance, namespace)
-    snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
+    snapshots = cli.api.get_all("/snapshots", limit=order.rows_to_read(limit), instance=instance, namespace=namespace)
     if not cli.output.is_json:
         snapshots = [snapshot | _sizes_mb(snapshot) for snapshot in snapshots]
-    cli.output.listing(snapshots, COLUMNS, title="snapshots")
+    if cli.output.is_brief:
+        snapshots = [_brief_row(cli, snapshot) for snapshot in snapshots]
+    snapshots = order.ordered(cli.output, snapshots, BY_NAME)[:limit]
+    cli.output.listing(snapshots, BRIEF_COLUMNS if cli.output.is_brief else COLUMNS, title="snapshots")
+
+
+def _brief_row(cli: CliContext, snapshot: dict[str, Any]) -> dict[str, Any]:
+    marks = [mark for mark in ("rotating", "spoiled") if snapshot.get(mark)]
+    return snapshot | {
+        "name": name_as_typed(cli, snapshot["namespace"], snapshot["name"]),
+        "instance": snapshot["instance_name"],
+        "state": ", ".join([snapshot["state"], *marks]),
+    }
 
 
 @app.command()
@@ -137,12 +156,15 @@ def verify(
 
 
 @app.command()
-def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
+def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None, yes: Yes = False) -> None:
     """Delete a snapshot, or cancel its import. Disks that were made from it do not need it.
 
     Files that later snapshots build on stay in the store, and count against the limits.
     """
-    found = find_snapshot(cli, snapshot, namespace, question="Delete it?")
+    asks = must_ask(cli, yes=yes)
+    found = find_snapshot(cli, snapshot, namespace, question=None if yes or asks else "Delete it?")
+    if asks:
+        confirm_loss(f"this destroys snapshot {qualified(found['namespace'], found['name'])}", "Delete it?")
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
         cli.output.text(f"snapshot {found['name']} is deleted")

@@ -74,6 +74,8 @@ FEATURES: Final = (
     _setting("r0032", "a default restart policy", "DEFAULT_RESTART", default="no"),
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
     _setting("r0034", "incremental snapshots", "INCREMENTAL_SNAPSHOTS", default="false"),
+    _setting("r0035", "unique names", "UNIQUE_NAMES", default="false"),
+    _setting("r0035", "questions before a loss of data", "CONFIRM_DATA_LOSS", default="false"),
     _Feature(
         since="r0035",
         name="an ISO",  # an earlier release would take it for a raw disk
@@ -106,6 +108,16 @@ FEATURES: Final = (
             ORDER BY namespace, name LIMIT :limit
         """),
         remedy="take a snapshot and delete the instance; create it from the snapshot after the rollback",
+    ),
+    _Feature(
+        since="r0035",
+        name="notes",  # an earlier release cannot read its request
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.notes') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="copy them from `fleet instance show`, and update the instance with --notes ''",
     ),
     _Feature(
         since="r0035",
