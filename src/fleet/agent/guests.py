@@ -13,6 +13,7 @@ from fleet.agent.full_pools import FullPoolWatch
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.oom_kills import OomKills
+from fleet.model.board import BOARD
 from fleet.model.disks import with_root
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.driver_errors import HypervisorError
@@ -20,7 +21,7 @@ from fleet.model.features import Feature
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations.engine.guest_facts import BOARD, SEED_OFFSET, facts_of
+from fleet.services.operations.engine.guest_facts import SEED_OFFSET, facts_of
 from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors
 

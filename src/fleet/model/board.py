@@ -8,7 +8,16 @@
 compat(0.4.0): its worker makes version 1. It runs a guest of version 2 too, which there boots with the sockets of 1.
 """
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 FIRST_BOARD_VERSION: Final = 1
 BOARD_VERSION: Final = 2
+BOARD: Final = "board_version"  # a fact that a node reports of a guest
+
+
+def board_version_of(facts: Mapping[str, Any], at_create: int = BOARD_VERSION) -> int:
+    """`at_create` counts until a node has reported the guest."""
+    is_reported = "machine" in facts or "macs" in facts
+    version: int = facts.get(BOARD, FIRST_BOARD_VERSION if is_reported else at_create)
+    return version

@@ -3,6 +3,7 @@
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.board import board_version_of
 from fleet.model.errors import FleetError
 from fleet.model.features import Feature
 from fleet.model.identity import Identity, cloud_init_id
@@ -13,7 +14,6 @@ from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.model.stored_request import only_fields
 from fleet.names import qualified
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.operations.engine.guest_facts import board_version_of
 
 
 def of(instance: InstanceView) -> SavedGuest:
@@ -29,7 +29,7 @@ def of(instance: InstanceView) -> SavedGuest:
         protected=instance.protected,
         lacks_user_data=lacks_user_data,
         had_tpm=Feature.TPM in instance.guest.get("features", ()),
-        board_version=board_version_of(instance),
+        board_version=board_version_of(instance.guest),
     )
 
 

@@ -9,7 +9,7 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
-from fleet.model.board import FIRST_BOARD_VERSION
+from fleet.model.board import FIRST_BOARD_VERSION, board_version_of
 from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.driver_errors import refused
@@ -29,7 +29,6 @@ from fleet.services.operations.creation.addresses import (
 )
 from fleet.services.operations.engine.guest_facts import (
     SEED_OFFSET,
-    board_version_of,
     firmware_of,
     had_tpm,
     has_own_disk,
@@ -115,7 +114,7 @@ def definition_of(
         host_name=instance.guest.get("host_name") or instance.request.get("identity", {}).get("host_name", ""),
         seed_utc_offset_seconds=instance.guest.get(SEED_OFFSET, 0 if is_new else None),
         machine=machine,
-        board_version=board_version_of(disk_of or instance),
+        board_version=board_version_of((disk_of or instance).guest),
         virtio_disks=virtio_disks_of(disk_of or instance),
         panic_device=not instance.lacks_panic_device,
         cpu_model=operation.ctx.configuration().cpu_model,
@@ -137,7 +136,7 @@ def definition_from(
         overrides["had_tpm"] = True
     if "identity" in instance.request and not snapshot.is_imported:  # a recreated guest is the same machine
         saved_version = saved.board_version if saved else FIRST_BOARD_VERSION  # compat(0.4.0): it saves no settings
-        overrides["board_version"] = board_version_of(instance, at_create=saved_version)
+        overrides["board_version"] = board_version_of(instance.guest, at_create=saved_version)
     definition = definition_of(operation, instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
     only_disks = operation.leased.only_disks
     # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.

@@ -7,7 +7,7 @@ from typing import Any, Final
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features, present_hardware
-from fleet.model.board import BOARD_VERSION, FIRST_BOARD_VERSION
+from fleet.model.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
@@ -19,7 +19,6 @@ from fleet.model.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
-BOARD: Final = "board_version"  # a fact
 SATA_DISKS: Final = "sata_disks"  # a fact
 UTC_OFFSET_SECONDS_MAX: Final = 86_400
 
@@ -49,13 +48,6 @@ def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
     if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
         return Firmware.BIOS
     return instance.virtual_hardware.disk_firmware or (image.firmware if image else Firmware.BIOS)
-
-
-def board_version_of(instance: InstanceView, at_create: int = BOARD_VERSION) -> int:
-    """`at_create` counts until a node has reported the guest."""
-    is_reported = "machine" in instance.guest or "macs" in instance.guest
-    version: int = instance.guest.get(BOARD, FIRST_BOARD_VERSION if is_reported else at_create)
-    return version
 
 
 def virtio_disks_of(instance: InstanceView) -> tuple[str, ...]:
