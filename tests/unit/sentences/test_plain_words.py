@@ -1,7 +1,7 @@
 """The counts of a refusal become a sentence."""
 
-from fleet.cli.plain_words import in_plain_words
 from fleet.placement.explain.explanation import refusal_counts
+from fleet.sentences.plain_words import in_plain_words
 
 
 def test_each_missing_feature_is_named():
