@@ -274,7 +274,8 @@ class _Instrumentation:
             _log.error("api.failed", incident=incident, path=scope["path"], method=scope["method"], exc_info=error)
             if status:
                 raise
-            detail = "internal error; search the log of sf-api for this incident"
+            # Clients show only the detail, so it repeats the id.
+            detail = f"internal error; search the log of sf-api for the incident {incident}"
             await problems.problem("internal_error", detail, incident=incident)(scope, receive, recording_send)
         finally:
             route = getattr(scope.get("route"), "path", "unknown")

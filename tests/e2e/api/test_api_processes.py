@@ -270,6 +270,7 @@ def test_defect_returns_incident_and_logs_one_line(own: Served) -> None:
     document = assert_problem(defect, 500, "internal_error")
     assert "elsewhere" not in json.dumps(document)
     assert "nodes" not in document["detail"]
+    assert document["incident"] in document["detail"]
     lines = [line for line in own.log.read_text().splitlines() if document["incident"] in line]
     assert len(lines) == 1
     assert json.loads(lines[0])["event"] == "api.failed"
