@@ -30,6 +30,7 @@ as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
 | `instance create`, `explain` | no node fits now, or a claim, the cluster or the failure reserve refuses |
 | `instance create --make-room` | the same, unless moves would make room |
 | `explain --reason migrate` | no node fits, or the guest cannot move, for example because it is pinned |
+| `instance resize` | the new size fits on no node, or the guest cannot be resized now |
 | `node evacuate` | an instance would stay lost, or has no destination |
 | `maintenance start` | a node is in no wave |
 | `rebalance` | a constraint stays broken, or a node is not relieved |
@@ -47,6 +48,44 @@ as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
 `--simple` does not quote. Use `--csv` or `--json` if a value can contain a comma.
 With `--csv`, text that starts with `=`, `+`, `-` or `@` gets a leading `'`, so that spreadsheets do not run it.
 All formats escape control characters, for example as `\u001b`.
+
+## On a terminal
+
+| | a terminal gets | `--verbose` and a pipe get |
+|---|---|---|
+| `instance show`, `node show` | a summary without empty fields | every field |
+| events, `fleet audit` | the web console's sentences | the stored messages and fields |
+| lists of instances, snapshots and operations | the main columns | all columns |
+
+The uptime of an instance counts from the last start that fleet knows of. A reboot from inside the guest does not
+reset it.
+
+## Order of lists
+
+On a terminal, objects with names are listed by name, with `web-2` before `web-10`. A pipe gets the order of the API.
+
+`--sort` works in every format. It takes headings of the list or fields of `--json`, and you can omit their units:
+`--sort node,-memory`. With `--sort`, `--limit` applies after the sorting, except in `decision list`.
+
+## Short ids
+
+The first eight or more characters of an id stand for it, in commands and in the paths of the API. If an object has
+these characters as its name, the name wins. If several ids start with them, fleet refuses and asks for more characters.
+`storage purge --yes` needs the whole id.
+
+## Questions
+
+With the setting `CONFIRM_DATA_LOSS`, these commands ask on a terminal, unless they have `--yes`:
+
+| command | asks |
+|---|---|
+| `instance delete`, `operation retry` of a delete | if disks are deleted |
+| `instance restore`, `snapshot delete`, `ctl audit-domains --delete` | always |
+| `instance update`, `snapshot policy set` | if they lower the number of snapshots to keep |
+| `node evacuate` | with `--rebuild`, `--restore` or `--snapshot` |
+
+The setting does not affect scripts, the API, or the command line of an earlier release. Other questions, such as those
+of `instance disk remove` and `storage purge`, do not depend on it.
 
 ## Tab completion
 

@@ -50,7 +50,7 @@ def natural_key(text: str) -> list[str | int]:
 
 def _column(given: str, fields: Sequence[str]) -> str:
     """A column may lack its unit or its ending: `memory` is `memory_mb`, and `created` is `created_at`."""
-    for column in (given, f"{given}_mb", f"{given}_gb", f"{given}_at", f"{given}_seconds"):
+    for column in (given, f"{given}_mb", f"{given}_gb", f"{given}_bytes", f"{given}_at", f"{given}_seconds"):
         if column in fields:
             return column
     problem = f"--sort {shown(given)}: there is no such column{suggestion(given, fields)}"

@@ -55,6 +55,14 @@ def test_disks_are_added_grown_and_removed(fleet: Fleet, name: str) -> None:
     ]
 
 
+def test_list_begins_with_the_root_disk_unless_it_is_sorted(fleet: Fleet, name: str) -> None:
+    def listed(*options: str) -> list[str]:
+        return [disk["name"] for disk in fleet("--json", "instance", "disk", "list", name, *options).json["items"]]
+
+    assert listed() == ["root", "data"]
+    assert listed("--sort", "-size") == ["data", "root"]
+
+
 def test_root_disk_moves(fleet: Fleet, name: str) -> None:
     move = ("instance", "disk", "move", name, "root", "--pool")
 

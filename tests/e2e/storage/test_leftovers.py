@@ -1,13 +1,39 @@
 """`fleet storage`, through the client and the routes. No worker runs."""
 
 import io
+import os
+import shutil
 import socket
+from collections.abc import Iterator
 from uuid import uuid4
 
 import pytest
 
 from fleet.cli import question
 from tests.support.api.served import Fleet, Served
+
+
+@pytest.fixture
+def largest_first(served: Served) -> Iterator[list[str]]:
+    """The paths of three leftovers. A table shows each as 1 MiB, so only their bytes can order them."""
+    folders = []
+    for size_bytes in (900_000, 300_000, 5000):
+        folder = served.folder / "snapshots" / str(uuid4())
+        folder.mkdir(parents=True)
+        (folder / "disk.qcow2").write_bytes(os.urandom(size_bytes))
+        folders.append(folder)
+    yield [str(folder) for folder in folders]
+    for folder in folders:
+        shutil.rmtree(folder)
+
+
+@pytest.mark.parametrize("options", [[], ["--json"], ["--csv"], ["--simple"]])
+def test_sizes_are_sorted_as_numbers(fleet: Fleet, largest_first: list[str], options: list[str]):
+    descending = fleet(*options, "storage", "leftovers", "--sort", "-size").out
+    ascending = fleet(*options, "storage", "leftovers", "--sort", "size").out
+
+    assert sorted(largest_first, key=descending.index) == largest_first
+    assert sorted(largest_first, key=ascending.index, reverse=True) == largest_first
 
 
 def test_purge_needs_a_yes_and_leaves_an_event(served: Served, admin, fleet: Fleet, monkeypatch: pytest.MonkeyPatch):

@@ -13,6 +13,7 @@ from fleet.cli.output import warn
 from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, NEW_DISK, Change
+from fleet.cli.sorting import SortOptions
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.input_errors import shown
@@ -30,7 +31,7 @@ DiskName = Annotated[str, Argument(help="The disk's name")]
 
 
 @app.command("list")
-def list_disks(cli: CliContext, instance: InstanceName) -> None:
+def list_disks(cli: CliContext, instance: InstanceName, order: SortOptions) -> None:
     """List the disks of an instance, the root disk first."""
     found = cli.api.instances.get(resolve_instance(cli, instance))
     rows: list[dict[str, Any]] = [
@@ -44,7 +45,7 @@ def list_disks(cli: CliContext, instance: InstanceName) -> None:
         row["state"] = "changing" if row["name"] in found.unconfirmed_disks else "ok"
         if found.disk_move and found.disk_move.disk == row["name"]:
             row["state"] = f"moving to {found.disk_move.to_pool}"
-    cli.output.listing(rows, COLUMNS, title="disks")
+    cli.output.listing(order.ordered(cli.output, rows), COLUMNS, title="disks")
 
 
 @app.command()

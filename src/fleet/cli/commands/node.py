@@ -490,9 +490,10 @@ def fence(
 
 
 @app.command()
-def blocks(cli: CliContext) -> None:
+def blocks(cli: CliContext, order: SortOptions) -> None:
     """List the nodes that fleet keeps on Ceph's blocklist, also removed nodes."""
-    cli.output.listing(cli.api.get("/blocks")["items"], BLOCK_COLUMNS, title="blocks")
+    blocked = order.ordered(cli.output, cli.api.get("/blocks")["items"], ["name"])
+    cli.output.listing(blocked, BLOCK_COLUMNS, title="blocks")
 
 
 @app.command()

@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 from typer import Argument, Option
@@ -12,6 +13,7 @@ from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
+from fleet.cli.sorting import SortOptions
 from fleet.model.input_errors import shown
 from fleet.model.leftovers import ID_PATTERN
 from fleet.model.short_ids import abbreviates, is_short_id
@@ -27,23 +29,26 @@ COLUMNS: Final = ("id", "size_bytes", "origin", "age_seconds", "pool", "nodes", 
 
 @app.command()
 def leftovers(
-    cli: CliContext, node: Annotated[str | None, node_option("Only the pools of this node, local and shared")] = None
+    cli: CliContext,
+    order: SortOptions,
+    node: Annotated[str | None, node_option("Only the pools of this node, local and shared")] = None,
 ) -> None:
     """List the disks that were set aside, and the files without an owner. Warns of each pool that cannot be read."""
     found = cli.api.leftovers.list(node=node)
     if cli.output.is_json:
-        cli.output.json(found.raw)
+        cli.output.json({**found.raw, "items": order.ordered(cli.output, found.raw["items"])})
     elif cli.output.is_human:
         title = "leftovers in the places that could be read" if found.unanswered else "leftovers"
-        cli.output.listing([_row(leftover) for leftover in found.items], HUMAN_COLUMNS, title=title)
-        if found.items:
+        items = _ordered(cli, order, found.items)
+        cli.output.listing([_row(leftover) for leftover in items], HUMAN_COLUMNS, title=title)
+        if items:
             cli.output.text()
-        for leftover in found.items:
+        for leftover in items:
             cli.output.lines([f"{leftover.id}  {leftover.path}"])  # a wrapped path could not be copied
             if leftover.in_use:
                 cli.output.text(f"  in use: {leftover.in_use}")
     else:
-        cli.output.listing(found.raw["items"], COLUMNS)
+        cli.output.listing(order.ordered(cli.output, found.raw["items"]), COLUMNS)
     if found.control_host and not cli.output.is_json:
         note(f"images and snapshots were searched only on control host {found.control_host}")
     for place, reason in found.unanswered.items():
@@ -87,6 +92,16 @@ def _confirm(leftover: "Leftover") -> None:
         raise CliRefusal({"code": "conflict", "detail": f"{leftover.path} cannot be purged: {leftover.in_use}"})
     facts = ", ".join(f"{name}: {value}" for name, value in _row(leftover).items() if value and name != "id")
     confirm_loss(f"this destroys {leftover.path} ({facts})", "Purge it?")
+
+
+def _ordered(cli: CliContext, order: SortOptions, listed: Sequence["Leftover"]) -> list["Leftover"]:
+    """Sizes and ages are compared as numbers: as text, 300 MiB would follow 2 GiB."""
+    rows = [
+        {**leftover.raw, **_row(leftover), "size": leftover.size_bytes, "age": leftover.age_seconds}
+        for leftover in listed
+    ]
+    by_id = {leftover.id: leftover for leftover in listed}
+    return [by_id[row["id"]] for row in order.ordered(cli.output, rows)]
 
 
 def _row(leftover: "Leftover") -> dict[str, str | None]:
