@@ -13,6 +13,8 @@ from tests.tidy.tree import ROOT, files, refuse, text_of
 
 INDEX = Path("docs/README.md")
 UPGRADE_PAGE = Path("docs/operator/upgrade.md")
+BENCHMARKS_PAGE = Path("docs/benchmarks.md")
+BENCHMARKS_WORDS_MAX = 2500
 RELEASE_TABLE = "\n## Releases and ledger formats\n"
 CODE_BLOCK = re.compile(r"(?ms)^ *```.*?^ *```")
 HEADING = re.compile(r"(?m)^#+ (.+)$")
@@ -101,6 +103,12 @@ def test_pages_that_code_and_alerts_name_exist() -> None:
         for target, anchor in MENTION.findall(text_of(path))
         if not exists(Path(target), anchor) and not target.endswith("/NAME.md")
     )
+
+
+def test_benchmarks_page_stays_short() -> None:
+    words = text_of(BENCHMARKS_PAGE).split()  # as `wc -w` counts them
+
+    assert len(words) <= BENCHMARKS_WORDS_MAX, "keep what a user chooses or sizes by; `./dev bench` prints the rest"
 
 
 def test_only_the_table_of_releases_names_commits() -> None:
