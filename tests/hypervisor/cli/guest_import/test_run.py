@@ -14,6 +14,7 @@ from tests.benchmarks.guests import BOOT_SECTOR
 from tests.libvirt_node import WORK_SECONDS_MAX, libvirt_node
 from tests.servers import wait_until
 from tests.support.guests.foreign_guests import stand_in_pvesm
+from tests.support.storage.ceph import Ceph
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("qemu_img")]
 
@@ -22,19 +23,37 @@ CONF = f"""boot: order=scsi1
 memory: 64
 net0: e1000={MAC.upper()},bridge=vmbr0
 ostype: l26
-scsi0: local-lvm:vm-100-disk-0,size=1M
-scsi1: local-lvm:vm-100-disk-1,size=1M
+scsi0: tank:vm-100-disk-0,size=1M
+scsi1: tank:vm-100-disk-1,size=1M
 """
 
 
-def test_proxmox_guest_keeps_its_data_and_boots_only_at_its_start(host_packages: Path, tmp_path: Path) -> None:
+def as_rbd_volume(ceph: Ceph, disk: Path) -> str:
+    """Return what `pvesm path` answers for a volume in Proxmox's own Ceph."""
+    image = f"{ceph.new_pool(granted=False)}/{disk.name}"
+    ceph.run("rbd", "import", "--no-progress", disk, image)
+    keyring = disk.with_suffix(".keyring")
+    keyring.write_text(ceph.run("ceph", "auth", "get", "client.admin"))
+    return f"rbd:{image}:conf={ceph.config_file}:id=admin:keyring={keyring}"
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("storage", ["lvm", "rbd"])
+def test_proxmox_guest_keeps_its_data_and_boots_only_at_its_start(
+    host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest, storage: str
+) -> None:
     root = tmp_path / "root"
     root.write_bytes(BOOT_SECTOR.ljust(MIB, b"\0"))
     data = tmp_path / "data"
     write_empty_qcow2(data, 5 * GIB, root)  # the guest has written this header into its raw disk
     os.truncate(data, MIB)
     (tmp_path / "100.conf").write_text(CONF)
-    path = stand_in_pvesm(tmp_path, {"local-lvm:vm-100-disk-0": data, "local-lvm:vm-100-disk-1": root})
+    volumes = {"tank:vm-100-disk-0": data, "tank:vm-100-disk-1": root}
+    if storage == "rbd":
+        ceph = request.getfixturevalue("ceph")
+        monkeypatch.setenv("PATH", str(ceph.bin), prepend=os.pathsep)  # its qemu-img has the RBD driver
+        volumes = {volume: as_rbd_volume(ceph, disk) for volume, disk in volumes.items()}
+    path = stand_in_pvesm(tmp_path, volumes)
     with libvirt_node(host_packages, settings={"NODE_DISK_RESERVATION_GB": "0"}) as node:
         api = node.caller
         access = {"FLEET_URL": node.plane.url, "FLEET_KEY_FILE": str(node.plane.state / "admin.key"), "PATH": path}
