@@ -15,7 +15,7 @@ from tests.servers import MariaDBServer
 from tests.support.programs.terminal import ESCAPE
 from tests.support.scale.production_site import MARIADB_OPTIONS
 
-ADDED_MS_MAX = 50
+RATIO_MAX = 8
 KEYS_PER_ROUND = 40
 DIRECT_SECONDS_MAX = 120
 GUEST = "echo"
@@ -39,12 +39,14 @@ def echo_times(rounds: int) -> list[Figure]:
             direct += _direct(node, uuid)
     floor = echo_figure("floor: echo of a key through libvirt's console stream, p95", direct)
     whole = echo_figure("echo of a key on the attached console, p95", attached)
-    added = whole.value - floor.value
-    return [
-        floor,
-        whole,
-        Figure(name="echo of a key: added by fleet, p95", value=added, unit="ms", at_most=ADDED_MS_MAX),
-    ]
+    ratio = Figure(
+        name="echo of a key: as long as its floor, p95",
+        value=whole.value / floor.value,
+        unit="times",
+        at_most=RATIO_MAX,
+        detail=f"fleet adds {whole.value - floor.value:.1f} ms",
+    )
+    return [floor, whole, ratio]
 
 
 def _through_fleet(node: LibvirtNode) -> list[float]:

@@ -12,6 +12,7 @@ from tests.servers import MariaDBServer, wait_until
 
 INSTANCES = 50
 MOVE_SECONDS = 2.0
+RATIO_MAX = 1.2
 NODE = {"cpu_threads": 128, "memory_mb": 262_144, "disk_gb": 4000, "faults": {"delays": {"migrate": MOVE_SECONDS}}}
 
 
@@ -40,6 +41,14 @@ def drains(server: MariaDBServer, parallels: tuple[int, ...]) -> list[Figure]:
             assert (task["progress"]["done"], most) == (INSTANCES, parallel), task
             took = datetime.fromisoformat(task["finished_at"]) - datetime.fromisoformat(task["created_at"])
             name = f"drain of {INSTANCES} instances, {MOVE_SECONDS:g} s each, {parallel} at once"
-            bar = round(1.2 * math.ceil(INSTANCES / parallel) * MOVE_SECONDS, 1)
-            figures.append(Figure(name=name, value=took.total_seconds(), unit="s", below=bar))
+            floor_seconds = math.ceil(INSTANCES / parallel) * MOVE_SECONDS
+            figures.append(
+                Figure(
+                    name=f"{name}: as long as its moves",
+                    value=took.total_seconds() / floor_seconds,
+                    unit="times",
+                    below=RATIO_MAX,
+                    detail=f"{took.total_seconds():.1f} s against {floor_seconds:.0f} s",
+                )
+            )
     return figures

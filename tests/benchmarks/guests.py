@@ -26,7 +26,7 @@ from tests.servers import MariaDBServer
 from tests.support.scale.production_site import MARIADB_OPTIONS
 
 IMAGE = "boot-sector"
-ADDED_MS_MAX = 150
+RATIO_MAX = 1.15
 AT_ONCE = 40
 AT_ONCE_RATIO_MAX = 1.3
 IDLE_PERCENT_MAX = 5
@@ -103,7 +103,13 @@ def one_by_one(node: LibvirtNode, rounds: int) -> list[Figure]:
     return [
         Figure(name=f"floor: {name}, direct define and start, p50", value=alone, unit="ms"),
         Figure(name=f"{name}, from the request until it runs, p50", value=whole, unit="ms"),
-        Figure(name=f"{name}: added by fleet, p50", value=whole - alone, unit="ms", below=ADDED_MS_MAX),
+        Figure(
+            name=f"{name}: as long as direct calls, p50",
+            value=whole / alone,
+            unit="times",
+            below=RATIO_MAX,
+            detail=f"fleet adds {whole - alone:.0f} ms",
+        ),
     ]
 
 
