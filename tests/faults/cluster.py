@@ -94,7 +94,7 @@ class Cluster:
 
     def request(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request as a caller does: again after a lost or temporary answer."""
-        key = str(uuid4()) if path.endswith(("/instances", "/batch", "/fork", "/snapshots")) else ""
+        key = str(uuid4()) if path.endswith(("/instances", "/batch", "/fork", "/snapshots", "/takeover")) else ""
         answers: list[Answer] = []
 
         def answered() -> bool:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from fleet.ledger.capacity import charges
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.domain import DomainState
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, Origin
 from tests.faults.cluster import NODES, Cluster
 from tests.support.ledger.fleet_setup import rows
 
@@ -55,7 +55,8 @@ def _expected(cluster: Cluster) -> Facts:
             continue
         facts["domain", one.node, one.uuid, DOMAIN_STATES.get(one.state), *one.size] += 1
         if cluster.hosts:
-            facts["folder", one.node, one.uuid] += 1
+            if one.origin is not Origin.ADOPTED:
+                facts["folder", one.node, one.uuid] += 1
             facts["qemu", one.node] += one.state is InstanceState.RUNNING
     return facts
 
@@ -67,7 +68,12 @@ def _seen(cluster: Cluster) -> Facts:
         facts["charge", held.node_id, held.instance_uuid, size.cpus, size.memory_mb, size.disk_gb] += 1
     for node in NODES:
         driver = cluster.rig.driver(node)
-        facts.update(("domain", node, one.uuid, one.state, *driver.sizes(one.uuid).current) for one in driver.domains())
+        for one in driver.domains():
+            if one.owned and not one.adopted:
+                size = tuple(driver.sizes(one.uuid).current)
+            else:  # `sizes` asks for fleet's root disk
+                size = (one.vcpus, one.memory_mb, one.disk_gb)
+            facts["domain", node, one.uuid, one.state, *size] += 1
         if cluster.hosts:
             folders = (cluster.folder / node / "guests").glob("[0-9a-f]*")
             facts.update(("folder", node, one.name) for one in folders if ".evacuated-" not in one.name)

@@ -20,6 +20,7 @@ from fleet.services.recovery import returned_instances
 from tests.faults.broken_host import LeaveNetwork, LeaveStorage
 from tests.faults.ceph_level import Block, LiftBlock
 from tests.faults.cluster import DESTINATION, SOURCE, Cluster
+from tests.faults.imported_guests import NewTpm, ResetVariables, TakeOver
 from tests.faults.invariants import await_agreement
 from tests.faults.revival import Revive
 from tests.faults.scenarios import (
@@ -210,6 +211,15 @@ STEPS: Final = (
     Step(Revive, "worker_before_hypervisor_revive", also="libvirtd"),
     Step(Revive, "worker_after_hypervisor_revive", also="node"),
     Step(Revive, "worker_before_settle_revive_commit", also="mariadb"),
+    Step(TakeOver, "api_after_node_guard_before_commit", also="mariadb"),
+    Step(TakeOver, "api_after_commit_before_wake", also="redis"),
+    Step(TakeOver, "worker_after_hypervisor_create", also="node"),
+    Step(ResetVariables, "worker_before_hypervisor_start", also="libvirtd"),
+    Step(ResetVariables, "worker_after_hypervisor_equip", also="api node"),
+    Step(ResetVariables, "worker_after_hypervisor_start"),
+    Step(NewTpm, "worker_before_hypervisor_start", also="libvirtd"),
+    Step(NewTpm, "worker_after_hypervisor_equip", also="api node"),
+    Step(NewTpm, "worker_after_hypervisor_start"),
     Step(CreateFromSnapshot, "worker_after_hypervisor_install_disk", also="node"),
     Step(EvacuateWithRestore, "worker_after_hypervisor_install_disk", DESTINATION, also="node"),
     Step(CreateGroup, "place_after_decide", guest=""),

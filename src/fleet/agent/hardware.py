@@ -34,6 +34,7 @@ def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Calla
     """The guest gets other cores and pages if the host has lost its own."""
     try:
         _equip(attempt, equipment)
+        attempt.fault("worker_after_hypervisor_equip")
         power_on()
     except HypervisorError as error:
         if error.fault is not Fault.HARDWARE_CHANGED or equipment is None or _has_process(attempt):
