@@ -11,6 +11,8 @@ disk holds all the data of another exactly if it begins with that one's history.
 | `snapshot N` | the disk is copied for a snapshot, so that no two snapshots have the same content  |
 | `install N`  | a snapshot becomes a guest's disk, which from here on differs from all other disks |
 | `grown N`    | somebody grows the disk without fleet                                              |
+
+A root disk also has the entries of `host_firmware.py`.
 """
 
 import json

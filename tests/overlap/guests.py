@@ -40,6 +40,7 @@ class Guest:
     rescue: Rescue | None = None  # the latest
     is_in_rescue: bool = False
     discs: tuple[str, ...] | None = None  # the names in the drives of its process or its next boot; None: no drives
+    has_tpm: bool = False  # the device
     starts: int = 0
     networks_revision: int = 0
     is_busy: bool = False  # it changes its memory faster than a migration copies it

@@ -23,11 +23,13 @@ from fleet.model.progress import never
 from fleet.model.rescue import Rescue
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
+from fleet.model.tpm import TpmTrouble
 from fleet.model.virtual_hardware import with_disc, without_empty_end
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History
 from tests.overlap.guests import Guest, Shape
 from tests.overlap.host_copies import HostCopies
+from tests.overlap.host_firmware import HostFirmware
 from tests.overlap.host_migrations import HostMigrations, Transfer
 from tests.overlap.pools import Folder, Pool
 from tests.overlap.violation import Violation
@@ -41,7 +43,7 @@ LOCKED = "another host has locked the disk"
 
 
 @dataclass(eq=False, kw_only=True)
-class Host(HostCopies, HostMigrations):
+class Host(HostCopies, HostFirmware, HostMigrations):
     name: str
     pools: dict[str, Pool]
     peers: dict[str, "Host"]  # by migration URI
@@ -52,6 +54,7 @@ class Host(HostCopies, HostMigrations):
     before_restore: Callable[["Host", str, History], None]  # a guest is about to get this disk in place of its own
     copies: set[str] = field(default_factory=set)  # the guests that have a copy for a snapshot here
     unavailable_isos: set[str] = field(default_factory=set)  # by name
+    tpm_users: set[str] = field(default_factory=set)  # the guests that have run here with a TPM
     offer: HardwareOffer | None = None
     is_on: bool = True
     refuses_to_boot: bool = False
@@ -170,6 +173,8 @@ class Host(HostCopies, HostMigrations):
                 Feature.MIGRATION_LIMITS,
                 Feature.END_GUESTS,
                 Feature.REVIVE,
+                Feature.UEFI,
+                Feature.TPM,
             ),
             updates=True,
         )
@@ -178,7 +183,13 @@ class Host(HostCopies, HostMigrations):
         if uuid not in self.guests:
             return GuestInfo()
         of_disk = (Feature.SNAPSHOTS,) if self.guests[uuid].spec.own_disk else ()
-        return GuestInfo(machine=MACHINE, features=(Feature.ADDRESSES, *of_disk))
+        of_tpm = (Feature.TPM,) if self.guests[uuid].spec.had_tpm else ()
+        return GuestInfo(
+            machine=MACHINE,
+            features=(Feature.ADDRESSES, *of_disk, *of_tpm),
+            virtual_hardware={"tpm": True} if self.guests[uuid].has_tpm else {},
+            tpm_trouble=TpmTrouble.MISSING if of_tpm and self._lacks_tpm(uuid) else "",
+        )
 
     def activity(self):
         return {uuid: Activity() for uuid, guest in self.guests.items() if guest.state is DomainState.RUNNING}
@@ -221,7 +232,10 @@ class Host(HostCopies, HostMigrations):
             raise failure
         shape = Shape(spec.cpus, spec.memory_mb)
         self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape, discs=_discs_of(spec))
-        if spec.starts:
+        self._put_firmware(spec)
+        if spec.virtual_hardware.tpm:
+            self.provide_tpm(spec)
+        if spec.starts and not self._lacks_tpm(spec.uuid):
             self.start(spec.uuid)
 
     def save(self, uuid, progress, cancelled):
@@ -244,6 +258,7 @@ class Host(HostCopies, HostMigrations):
         if guest.state is DomainState.CRASHED:
             self.halt(uuid, StopCause.FORCED)
         hardware.require_present(self.offer, guest.spec.hardware)
+        self._use_tpm(uuid)
         if guest.is_saved:
             guest.spec = replace(guest.saved_spec, hardware=guest.spec.hardware)
         guest.state = DomainState.RUNNING
@@ -267,7 +282,10 @@ class Host(HostCopies, HostMigrations):
         guest = self._existing(spec.uuid)
         if not guest.is_active and not guest.is_saved:
             guest.discs = _discs_of(spec)
-        return spec.virtual_hardware.drives == (guest.discs is not None)
+            self._put_firmware(spec)
+        is_reset = not spec.variables_reset or self.has_reset_variables(spec.uuid, spec.variables_reset)
+        has_firmware = is_reset and guest.has_tpm == spec.virtual_hardware.tpm
+        return has_firmware and spec.virtual_hardware.drives == (guest.discs is not None)
 
     def change_disc(self, spec, drive):
         guest = self._existing(spec.uuid)

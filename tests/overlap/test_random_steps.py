@@ -12,7 +12,7 @@ from tests.overlap.themes import theme_of
 from tests.support.scale.sizes import SOAK, sized
 
 # Together they draw each kind of step. After a change of the steps, the summary names the kinds that they miss.
-SEEDS = (11, 12, 14, 23, 24, 27, 33, 43, 47, 57, 63, 64, 72, 83, 93, 135, 143, 158, 168, 179, 266, 275, 281, 300)
+SEEDS = (11, 12, 14, 23, 24, 27, 33, 43, 44, 47, 57, 63, 64, 72, 83, 93, 135, 143, 158, 168, 179, 266, 275, 281, 300)
 FIRST_SEED = os.environ.get("FLEET_TEST_SEED")
 SOAK_SECONDS = 20 * 60
 SHRINKING_SECONDS = 400

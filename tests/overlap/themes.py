@@ -120,6 +120,11 @@ TAKEOVERS = Theme(
     },
     promptness=(0.3, 0.7, 1),
 )
+FIRMWARE = Theme(
+    subject={"power": 4, "stop": 2, "migrate": 1, "power_off": 1, "cancel": 1, "disturb": 1, "kill_worker": 1},
+    weights={"tpm": 8, "reset_variables": 6, "new_tpm": 8},
+    promptness=(0.3, 0.7),
+)
 REINSTALLED_HOSTS = replace(
     DATA_DISKS,
     subject={
@@ -166,6 +171,8 @@ def theme_of(seed: int) -> Theme:
         return REINSTALLED_HOSTS
     if seed % 80 == 24:
         return TAKEOVERS
+    if seed % 80 == 44:
+        return FIRMWARE
     if seed % 80 == 57:
         return CHAINS
     if seed % 80 == 3:

@@ -10,6 +10,7 @@ from tests.overlap.steps import (
     backups,
     data_disks,
     discs,
+    firmware,
     groups,
     hardware,
     instances,
@@ -38,6 +39,7 @@ SUBJECTS = (
     revivals,
     discs,
     takeovers,
+    firmware,
 )
 STEPS = {
     name: step for subject in SUBJECTS for name, step in REGISTERED.items() if step.run.__module__ == subject.__name__
