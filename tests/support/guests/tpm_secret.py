@@ -15,6 +15,7 @@ SECRET_BYTES = 16
 STATE_FILE = "tpm2-00.permall"
 _WITH_SESSIONS = 0x8002
 _OWNER = struct.pack(">I", 0x40000001)
+_LOCKOUT = struct.pack(">I", 0x4000000A)
 _INDEX = struct.pack(">I", 0x01500000)
 _EMPTY_PASSWORD = struct.pack(">IIHBH", 9, 0x40000009, 0, 0, 0)
 _ANSWER = re.compile(rb"answer=([0-9a-f]*)\.")
@@ -41,6 +42,25 @@ def _secret_in(answer: bytes) -> bytes | None:
     return None if result else answer[16 : 16 + SECRET_BYTES].rstrip()
 
 
+def new_state() -> bytes:
+    _, state = _on_state(None, _READ)
+    return state
+
+
+def cleared(state: bytes) -> bytes:
+    return _after(state, _command(0x126, _LOCKOUT + _EMPTY_PASSWORD))
+
+
+def with_owner_password(state: bytes) -> bytes:
+    return _after(state, _command(0x129, _OWNER + _EMPTY_PASSWORD + struct.pack(">H", 8) + b"password"))
+
+
+def _after(state: bytes, command: bytes) -> bytes:
+    answer, changed = _on_state(state, command)
+    assert struct.unpack_from(">6xI", answer) == (0,)
+    return changed
+
+
 def with_secret(state: bytes, secret: bytes) -> bytes:
     answer, changed = _on_state(state, _DEFINE, _write(secret), _READ)
     assert _secret_in(answer) == secret
@@ -53,10 +73,11 @@ def secret_of(state: bytes | None) -> bytes | None:
     return _secret_in(answer)
 
 
-def _on_state(state: bytes, *commands: bytes) -> tuple[bytes, bytes]:
+def _on_state(state: bytes | None, *commands: bytes) -> tuple[bytes, bytes]:
     """Return the last answer, and the state afterwards."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
-        Path(folder, STATE_FILE).write_bytes(state)
+        if state is not None:
+            Path(folder, STATE_FILE).write_bytes(state)
         ours, theirs = socket.socketpair()
         options = ["--tpm2", "--fd", str(theirs.fileno()), "--tpmstate", f"dir={folder}"]
         command = [shutil.which("swtpm"), "chardev", *options, "--flags", "not-need-init,startup-clear"]

@@ -34,6 +34,7 @@ from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
 from fleet.model.secure_boot import UNCHECKED_KERNEL
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import TPM_STATE
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 
@@ -105,6 +106,9 @@ class GuestCreation:
         with self._holding_image(spec, progress) as image:
             confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
             unshared = self.storage.begin_receive(spec.uuid, spec.pools, confirmed, shared_pools)
+            if spec.pool in unshared:  # the TPM that arrives may be a stranger to the copy of an earlier stay
+                with file_errors("the guest's folder cannot be used"):
+                    (unshared[spec.pool].folder / TPM_STATE).unlink(missing_ok=True)
             if DEFAULT_POOL in unshared:
                 disks = write_guest_files(self.storage.home(spec.uuid), unshared, spec, image, progress).disks
             else:

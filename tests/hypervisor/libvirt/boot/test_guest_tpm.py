@@ -8,6 +8,7 @@ import pytest
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.boot.saved_variables import tpm_in_pool
+from fleet.hypervisor.libvirt.boot.state_files import write_tpm_copy
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import images
@@ -31,7 +32,7 @@ from tests.hypervisor.libvirt_driver import marked_pool, move_root, put_firmware
 from tests.hypervisor.libvirt_rig import NAMES, cached_image, use_libvirt
 from tests.provision import SWTPM, required
 from tests.servers import wait_until
-from tests.support.guests.tpm_secret import read_in_guest, secret_of, with_secret, write_in_guest
+from tests.support.guests.tpm_secret import new_state, read_in_guest, secret_of, with_secret, write_in_guest
 from tests.support.rigs.disk_snapshots import store_of, taken
 from tests.support.rigs.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.support.services.probed import probed
@@ -100,6 +101,11 @@ class Guest:
 
     def start(self, **options):
         self.finish(change_power(self.rig.context, self.uuid, None, OperationKind.START, **options).operation_id)
+
+    def start_with_virsh_and_no_working_state(self):
+        self.driver.tpm_files.remove(self.uuid)
+        import_libvirt()[0].open(self.driver.uri).lookupByUUIDString(self.uuid).create()
+        assert self.secret() is None
 
     def refused_start(self):
         operation = power(self.rig, self.uuid, "start")
@@ -340,6 +346,45 @@ def test_damaged_state_is_never_replaced_by_a_new_tpm(rig, uris, host_packages):
     assert guest.working_state() == of_newer_libtpms
 
 
+@pytest.mark.parametrize("storage", [None, "nfs"])
+def test_tpm_from_a_start_with_virsh_never_replaces_the_saved_state(rig, uris, host_packages, storage):
+    on_folders(rig, uris, host_packages, storage)
+    guest = Guest.create(rig)
+    watch(rig, guest.uuid)
+
+    guest.start_with_virsh_and_no_working_state()
+    watch(rig, guest.uuid)
+    guest.driver.save_variables(guest.uuid)
+    assert secret_of(tpm_in_pool(guest.volumes)) == SECRET
+    watch(rig, guest.uuid)
+    assert conditions(rig) == {"tpm_not_copied:n1"}
+
+    if storage:
+        guest.move("n2")
+    else:
+        refused = begin(rig, guest.uuid, "n2")
+        assert carry_on(rig, refused) is WorkResult.FAILED
+        assert "started without fleet" in rig.operation(refused).error
+        clean(rig, guest.uuid)
+
+    guest.stop()
+    watch(rig, guest.uuid)
+    guest.start()
+    assert guest.secret() == SECRET
+    assert not conditions(rig)
+
+
+def test_arriving_tpm_outranks_the_copy_of_another_from_an_earlier_stay(rig, uris, host_packages):
+    on_folders(rig, uris, host_packages)
+    guest = Guest.create(rig)
+    write_tpm_copy(rig.driver("n2").pools[guest.instance.pool].volumes(guest.uuid).folder, new_state())
+
+    guest.move("n2")
+    guest.start()
+
+    assert guest.secret() == SECRET
+
+
 def test_failing_copy_is_reported_until_it_works(rig, uris, host_packages, monkeypatch):
     on_folders(rig, uris, host_packages)
     guest = Guest.create(rig)
@@ -497,3 +542,9 @@ def test_pool_without_files_has_both_parts_in_one_copy(rig, ceph_uris, ceph):
     assert secret_of(tpm_in_pool(guest.volumes)) == LATER
     guest.start()
     assert guest.secret() == LATER
+
+    guest.stop()
+    (guest.volumes.folder / TPM_STATE).unlink()
+    guest.start_with_virsh_and_no_working_state()
+    guest.driver.save_variables(guest.uuid)
+    assert secret_of(tpm_in_pool(guest.volumes)) == LATER

@@ -5,6 +5,7 @@ they go. A working state outranks the copy, so whatever makes it stale removes i
 node cannot do that; `shared_tpm_copy.py` notices it.
 
 libvirt silently makes a TPM for a domain without a working state. So no process gets the device without `install`.
+A start with `virsh` passes it by. The TPM that libvirt then makes is a *stranger* to the copy, and counts as no state.
 
 | when                                        | the working state                  | the copy                    |
 |---------------------------------------------|------------------------------------|-----------------------------|
@@ -37,6 +38,7 @@ from fleet.hypervisor.libvirt.boot import saved_variables
 from fleet.hypervisor.libvirt.boot.shared_tpm_copy import SharedTpmCopy
 from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
 from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
+from fleet.hypervisor.libvirt.boot.tpm_identity import are_different_tpms
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
@@ -52,6 +54,10 @@ from fleet.telemetry import get_logger, logged_errors
 SWTPM_END_SECONDS: Final = 5.0  # it outlives its QEMU for a moment
 POLL_SECONDS: Final = 0.05
 _BLOB_HEADER: Final = struct.Struct(">6xI")  # `blobheader` in swtpm's swtpm_nvstore.c ends with the size of the file
+_STRANGER: Final = (
+    "the guest was started without fleet and has got a new TPM, which is not saved; "
+    "stop it, and start it with fleet to bring back its own"
+)
 
 _log = get_logger(__name__)
 
@@ -116,7 +122,7 @@ class GuestTpm:
         """Give a guest without a process a working state. False: it has no state."""
         with self.lock(uuid):
             self.take_newer_copy(uuid, root)
-            state = self._working_state(uuid)
+            state = self._own_state(uuid, root)
             if state is None:
                 saved_variables.load_missing(root)
                 state = read_tpm_copy(root.folder)
@@ -124,6 +130,7 @@ class GuestTpm:
                     self._troubles[uuid] = TpmTrouble.MISSING
                     return False
                 self._await_swtpm(partial(self.files.write, uuid, state))
+                self._troubles.pop(uuid, None)
             self.shared_copy.announce(uuid, root, state)
             if self._troubles.get(uuid) is TpmTrouble.MISSING:
                 del self._troubles[uuid]
@@ -148,13 +155,13 @@ class GuestTpm:
     def is_dispensable(self, uuid: str, root: GuestVolumes) -> bool:
         """Whether the pool has the working state, or a newer one."""
         with self.lock(uuid):
-            is_copied = self._working_state(uuid) in {None, saved_variables.tpm_in_pool(root)}
+            is_copied = self._own_state(uuid, root) in {None, saved_variables.tpm_in_pool(root)}
             return is_copied or self.shared_copy.newer_state(uuid, root) is not None
 
     def copy(self, uuid: str, root: GuestVolumes) -> None:
         """Bring the copy in the folder up to date. Only for a guest that belongs on this node."""
         with self.lock(uuid):
-            state = self._working_state(uuid)
+            state = self._own_state(uuid, root)
             if state is None:
                 saved_variables.load_missing(root)
             else:
@@ -183,10 +190,15 @@ class GuestTpm:
         try:
             yield
             has_state = read_tpm_copy(self._storage.variables_folder(guest.uuid, guest.disks)) is not None
+            has_stranger = self._has_stranger(guest.uuid, self._storage.volumes(guest.uuid, guest.pool))
         except HypervisorError:
             self._troubles[guest.uuid] = TpmTrouble.NOT_COPIED
             raise
-        if has_state:
+        if has_stranger:
+            if self._troubles.get(guest.uuid) is not TpmTrouble.NOT_COPIED:
+                _log.warning("guest.tpm_replaced", instance_id=guest.uuid, reason=_STRANGER)
+            self._troubles[guest.uuid] = TpmTrouble.NOT_COPIED
+        elif has_state:
             self._troubles.pop(guest.uuid, None)
         else:
             self._troubles[guest.uuid] = TpmTrouble.MISSING
@@ -202,6 +214,8 @@ class GuestTpm:
             return self.install(guest.uuid, root)
         if not definition.has_tpm and guest.pool not in shared_pools and self.copy_of(guest) is not None:
             raise refused("only a stopped guest takes the state of a TPM along that is switched off; stop it first")
+        if guest.pool not in shared_pools and self._has_stranger(guest.uuid, root):  # the copy would stay behind
+            raise refused(_STRANGER)
         return False
 
     def give_way(self, uuid: str, root: GuestVolumes) -> None:
@@ -259,6 +273,16 @@ class GuestTpm:
             metadata.write(lib, domain, {**stored, TPM_MARK: "yes"}, lib.VIR_DOMAIN_AFFECT_CONFIG)
             self._link.changed(domain.UUIDString())
 
+    def _own_state(self, uuid: str, root: GuestVolumes) -> bytes | None:
+        """Return the working state, unless it is a stranger."""
+        state = self._working_state(uuid)
+        return None if state is None or _is_stranger(state, root) else state
+
+    def _has_stranger(self, uuid: str, root: GuestVolumes) -> bool:
+        with self.lock(uuid):
+            state = self._working_state(uuid)
+            return state is not None and _is_stranger(state, root)
+
     def _working_state(self, uuid: str) -> bytes | None:
         """swtpm does not sync its file, so a power cut can leave a part of it. That counts as no state."""
         state = self.files.read(uuid)
@@ -278,3 +302,9 @@ class GuestTpm:
                 time.sleep(POLL_SECONDS)
             else:
                 return
+
+
+def _is_stranger(state: bytes, root: GuestVolumes) -> bool:
+    saved_variables.load_missing(root)
+    copy = read_tpm_copy(root.folder)
+    return copy is not None and are_different_tpms(state, copy)
