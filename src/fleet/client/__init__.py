@@ -83,7 +83,7 @@ else:
 
     def __getattr__(name: str) -> object:
         """Import these on first use. Tab completion needs only the errors, and pays for each import."""
-        for module in ("records", "instances", "client") if name in __all__ else ():
+        for module in ("client", "records", "instances") if name in __all__ else ():
             names = vars(import_module(f"{__name__}.{module}"))
             if name in names:
                 return names[name]

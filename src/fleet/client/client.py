@@ -1,19 +1,23 @@
 """The session with a typed collection for each kind of object."""
 
-from typing import Any
+# ruff: noqa: PLC0415  # a command uses one collection or none, and their records take long to import
 
-from fleet.client.images import Images
-from fleet.client.instances import Instances, Operations
-from fleet.client.leftovers import Leftovers
-from fleet.client.maintenance import Maintenances
-from fleet.client.namespaces import Claims, Keys, Namespaces
-from fleet.client.networks import Networks
-from fleet.client.nodes import Nodes, Tasks
-from fleet.client.quotas import Quotas
-from fleet.client.records import Status
+from typing import TYPE_CHECKING, Any
+
 from fleet.client.session import Session
-from fleet.client.snapshot_policies import SnapshotPolicies
-from fleet.client.snapshots import Snapshots
+
+if TYPE_CHECKING:
+    from fleet.client.images import Images
+    from fleet.client.instances import Instances, Operations
+    from fleet.client.leftovers import Leftovers
+    from fleet.client.maintenance import Maintenances
+    from fleet.client.namespaces import Claims, Keys, Namespaces
+    from fleet.client.networks import Networks
+    from fleet.client.nodes import Nodes, Tasks
+    from fleet.client.quotas import Quotas
+    from fleet.client.records import Status
+    from fleet.client.snapshot_policies import SnapshotPolicies
+    from fleet.client.snapshots import Snapshots
 
 
 class Client(Session):
@@ -26,63 +30,93 @@ class Client(Session):
     """
 
     @property
-    def instances(self) -> Instances:
+    def instances(self) -> "Instances":
+        from fleet.client.instances import Instances
+
         return Instances(self)
 
     @property
-    def operations(self) -> Operations:
+    def operations(self) -> "Operations":
+        from fleet.client.instances import Operations
+
         return Operations(self)
 
     @property
-    def images(self) -> Images:
+    def images(self) -> "Images":
+        from fleet.client.images import Images
+
         return Images(self)
 
     @property
-    def snapshots(self) -> Snapshots:
+    def snapshots(self) -> "Snapshots":
+        from fleet.client.snapshots import Snapshots
+
         return Snapshots(self)
 
     @property
-    def snapshot_policies(self) -> SnapshotPolicies:
+    def snapshot_policies(self) -> "SnapshotPolicies":
+        from fleet.client.snapshot_policies import SnapshotPolicies
+
         return SnapshotPolicies(self)
 
     @property
-    def networks(self) -> Networks:
+    def networks(self) -> "Networks":
+        from fleet.client.networks import Networks
+
         return Networks(self)
 
     @property
-    def leftovers(self) -> Leftovers:
+    def leftovers(self) -> "Leftovers":
+        from fleet.client.leftovers import Leftovers
+
         return Leftovers(self)
 
     @property
-    def nodes(self) -> Nodes:
+    def nodes(self) -> "Nodes":
+        from fleet.client.nodes import Nodes
+
         return Nodes(self)
 
     @property
-    def tasks(self) -> Tasks:
+    def tasks(self) -> "Tasks":
+        from fleet.client.nodes import Tasks
+
         return Tasks(self)
 
     @property
-    def maintenance(self) -> Maintenances:
+    def maintenance(self) -> "Maintenances":
+        from fleet.client.maintenance import Maintenances
+
         return Maintenances(self)
 
     @property
-    def namespaces(self) -> Namespaces:
+    def namespaces(self) -> "Namespaces":
+        from fleet.client.namespaces import Namespaces
+
         return Namespaces(self)
 
     @property
-    def keys(self) -> Keys:
+    def keys(self) -> "Keys":
+        from fleet.client.namespaces import Keys
+
         return Keys(self)
 
     @property
-    def quotas(self) -> Quotas:
+    def quotas(self) -> "Quotas":
+        from fleet.client.quotas import Quotas
+
         return Quotas(self)
 
     @property
-    def claims(self) -> Claims:
+    def claims(self) -> "Claims":
+        from fleet.client.namespaces import Claims
+
         return Claims(self)
 
-    def status(self) -> Status:
+    def status(self) -> "Status":
         """Return the conditions, and whether the fleet could lose any one host now. Admin only."""
+        from fleet.client.records import Status
+
         return Status.of(self.get("/status"))
 
     def mute(self, condition_id: str, seconds: int) -> None:

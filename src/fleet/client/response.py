@@ -5,7 +5,6 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from email.utils import parsedate_to_datetime
 from typing import Any, Final
 
 from fleet.client.errors import BY_CODE, BY_STATUS, ApiError, UnexpectedResponse
@@ -42,6 +41,8 @@ class Response:
     @property
     def retry_seconds(self) -> float:
         """`Retry-After` has seconds or an HTTP date. An invalid value counts as one second."""
+        from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow, and every command imports this module
+
         with suppress(ValueError):
             return max(0.0, float(self.retry_after))
         with suppress(ValueError, OverflowError):

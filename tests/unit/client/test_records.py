@@ -105,7 +105,14 @@ def test_new_key_is_not_in_its_repr():
 
 
 def test_import_loads_nothing_of_the_server():
-    program = "import sys; from fleet.client import *; print(*sys.modules)"
+    program = """
+import sys
+from fleet.client import *
+client = Client("http://127.0.0.1", key="unused")
+for name in dir(client):
+    getattr(client, name)  # imports the collections
+print(*sys.modules)
+"""
 
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
 
