@@ -17,7 +17,6 @@ from typer.models import CommandInfo
 
 import fleet
 from fleet.cli import alias
-from fleet.cli.brief_refusal import brief_lines, is_refused_placement
 from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
@@ -70,12 +69,18 @@ COMMANDS: Final = {
 """Each command's location below `fleet`, and its summary."""
 SUBCOMMANDS: Final = {"claim": ["loadtest.exercise.command:exercise"]}
 """The subcommands that live in a higher layer than their group."""
+SHORTCUTS: Final = {
+    ("instance", "list"): "cli.commands.instance_reading:list_instances",
+    ("instance", "show"): "cli.commands.instance_reading:show",
+}
+"""The subcommands that run without importing the module of their group, which registers them too."""
 ALIASES: Final = {"environment": "instance", "host": "node"}
 GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv", "--verbose"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
 STANDALONE: Final = frozenset({"replay", "decide"})
 """These commands have their own options with the names of the global ones."""
 WRITE_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
+GC_THRESHOLD: Final = 20_000  # new objects; the imports of a command leave little garbage
 
 
 class LazyCommands(Commands):
@@ -85,10 +90,15 @@ class LazyCommands(Commands):
         super().__init__(**settings)
         self.commands = {name: TyperCommand(name, help=summary) for name, (_, summary) in COMMANDS.items()}
 
-    def load(self, name: str, next_word: str | None = None) -> None:
+    def load(self, name: str, next_word: str = "") -> None:
         """If `next_word` names a subcommand, leave out the others: typer takes long to build their options."""
         location, summary = COMMANDS[name]
-        target = pkgutil.resolve_name(f"fleet.{location}")
+        target: Any
+        if (name, next_word) in SHORTCUTS:
+            target = CommandGroup()
+            target.command(next_word)(pkgutil.resolve_name(f"fleet.{SHORTCUTS[name, next_word]}"))
+        else:
+            target = pkgutil.resolve_name(f"fleet.{location}")
         parent = CommandGroup()
         if isinstance(target, typer.Typer):
             group = copy.copy(target)  # the module's own group stays as it is, so that loading can be repeated
@@ -96,7 +106,9 @@ class LazyCommands(Commands):
             for subcommand in SUBCOMMANDS.get(name, ()):
                 group.command()(pkgutil.resolve_name(f"fleet.{subcommand}"))
             named = [command for command in group.registered_commands if _name_of(command) == next_word]
-            group.registered_commands = named or group.registered_commands
+            if named:
+                group.registered_commands = named
+                group.registered_groups = []
             parent.add_typer(group, name=name, help=summary)
         else:
             parent.command(name)(target)
@@ -105,7 +117,7 @@ class LazyCommands(Commands):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name = ALIASES.get(args[0], args[0])
         if name in COMMANDS:
-            self.load(name, args[1] if len(args) > 1 else None)
+            self.load(name, args[1] if len(args) > 1 else "")
         return super().resolve_command(ctx, [name, *args[1:]])
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -183,9 +195,12 @@ def global_options(
 
 def main() -> None:
     gc.freeze()  # Imported modules are never garbage; scanning them would slow every command down.
+    gc.set_threshold(GC_THRESHOLD)
     if Path(sys.argv[0]).name == alias.NAME:
         alias.explain(sys.argv[1:], os.environ)
-    sys.exit(run(sys.argv[1:]))
+    code = run(sys.argv[1:])
+    gc.freeze()  # The interpreter's exit would scan the command's modules several times.
+    sys.exit(code)
 
 
 def ctl_main() -> None:
@@ -274,6 +289,8 @@ def report_error(error: Exception, *, as_json: bool, verbose: bool = False) -> i
 
 def _refusal_text(refusal: CliRefusal, brief_width: int | None) -> tuple[str, str]:
     """Return the message and the hint. Without a width, they have every detail."""
+    from fleet.cli.brief_refusal import brief_lines, is_refused_placement
+
     document = refusal.document
     message = str(refusal)
     if brief_width and is_refused_placement(document):

@@ -3,7 +3,7 @@
 All formats escape control characters. Only a terminal gets wrapped lines, and never inside a word, so that names and
 uuids can be copied. A width of None means that the output is not a terminal.
 
-rich's console is imported where it is used, because tab completion imports this module and prints nothing with it.
+rich's console is imported where it is used, because tab completion and the formats for scripts do without it.
 """
 
 import csv
@@ -13,6 +13,7 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from rich.cells import cell_len
@@ -53,11 +54,14 @@ class Output:
         self.form = form
         self.is_human = form is OutputFormat.HUMAN
         self.is_json = form is OutputFormat.JSON
-        self._console = console()
         self.width = terminal_width(sys.stdout)
         self.is_verbose = verbose
         self.is_for_terminal = self.is_human and self.width is not None
         self.is_brief = self.is_for_terminal and not verbose
+
+    @cached_property
+    def _console(self) -> "Console":
+        return console()
 
     def reworded(self, text: str) -> str:
         return in_plain_words(text) if self.is_brief else text
@@ -144,9 +148,11 @@ def console(*, error: bool = False) -> "Console":
 
 
 def terminal_width(stream: TextIO) -> int | None:
+    if not stream.isatty():
+        return None
     from rich.console import Console
 
-    return Console(file=stream).width if stream.isatty() else None
+    return Console(file=stream).width
 
 
 def echo(to: "Console", text: str, style: str = "", *, hang: int = 2) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from fleet.cli.commands.task import follow
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import Output, note
 from fleet.cli.progress import StatusLine
@@ -37,6 +36,8 @@ def follow_pending(cli: CliContext, created: dict[str, Any], seconds: int | None
 
 def follow_room(cli: CliContext, task_id: str, *, wait: bool, must_succeed: bool) -> None:
     """Show the task that makes room for a pending instance."""
+    from fleet.cli.commands.task import follow
+
     if cli.output.is_human:
         note(f"other instances move first: fleet task show {task_id}")
     if not wait:

@@ -126,3 +126,30 @@ assert not {"pydantic", "numpy", "sqlalchemy", "yaml", "rich.console", "fleet.cl
     assert (done.returncode, done.stderr) == (0, "")
     for word, offered in zip(expected.values(), done.stdout.split("---")[:-1], strict=True):
         assert word in offered.split()
+
+
+@pytest.mark.parametrize(
+    ("line", "command_module", "unused"),
+    [
+        ("instance list", "instance_reading", {"fleet.cli.instance_text"}),
+        ("instance list --json", "instance_reading", {"fleet.cli.instance_text", "rich.console"}),
+        ("operation list --csv", "operation", {"rich.console"}),
+    ],
+)
+def test_command_imports_only_what_it_needs(
+    process_environment: dict[str, str], line: str, command_module: str, unused: set[str]
+) -> None:
+    program = """
+import sys
+from fleet.cli.app import run
+assert run(sys.argv[1:]) == 0
+print(*sys.modules, file=sys.stderr)
+"""
+    command = [sys.executable, "-c", program, *line.split()]
+
+    done = subprocess.run(command, env=process_environment, capture_output=True, text=True, timeout=120, check=True)
+
+    imported = set(done.stderr.split())
+    commands = {name for name in imported if name.startswith("fleet.cli.commands.")}
+    assert commands == {f"fleet.cli.commands.{command_module}"}
+    assert imported & {*unused, "fleet.client.records", "fleet.model.request", "numpy", "sqlalchemy", "yaml"} == set()

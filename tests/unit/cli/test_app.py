@@ -8,9 +8,10 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 
 from fleet.cli import completion
-from fleet.cli.app import run
+from fleet.cli.app import SHORTCUTS, app, run
 from fleet.cli.outcome import REFUSED, UNREACHABLE, USAGE
 from fleet.client import credentials
 from fleet.placement.stage import all_strategies
@@ -193,6 +194,19 @@ def test_help_imports_no_command():
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
 
     assert {"fleet.cli.commands", "urllib3", "pydantic", "numpy", "sqlalchemy"}.isdisjoint(ended.stderr.split())
+
+
+@pytest.mark.parametrize(("group", "subcommand"), SHORTCUTS)
+def test_shortcut_is_the_command_that_its_group_registers(group, subcommand):
+    root = typer.main.get_command(app)
+    root.load(group)
+    registered = root.commands[group].commands[subcommand]
+
+    root.load(group, subcommand)
+
+    shortcut = root.commands[group].commands[subcommand]
+    assert (shortcut.help, shortcut.epilog) == (registered.help, registered.epilog)
+    assert [option.opts for option in shortcut.params] == [option.opts for option in registered.params]
 
 
 def test_completion_offers_exactly_installed_strategies():

@@ -1,7 +1,7 @@
 """`fleet instance`."""
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -13,6 +13,7 @@ from fleet.cli.commands.cdrom import BootDevice
 from fleet.cli.commands.cdrom import app as cdrom_commands
 from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.instance_import import IMPORT_EXAMPLES, import_instance
+from fleet.cli.commands.instance_reading import Instance, list_instances, show
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
 from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
@@ -25,14 +26,13 @@ from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.group_create import GroupOptions, create_group, preview_group
-from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
-from fleet.cli.name_notes import namesake_warnings, note_unknown_node
-from fleet.cli.names import instance_path, name_as_typed, resolve_instance, resolve_source, split
+from fleet.cli.name_notes import namesake_warnings
+from fleet.cli.names import instance_path, resolve_instance, resolve_source
 from fleet.cli.network_option import merged
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
-from fleet.cli.pending import follow_pending, follow_room, print_waits
+from fleet.cli.pending import follow_pending, follow_room
 from fleet.cli.question import agrees, has_terminal
 from fleet.cli.refusal_text import REFUSALS, room_lines
 from fleet.cli.resize_text import describe_planned_resize, describe_resize, target_size
@@ -40,8 +40,6 @@ from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.several_results import Failure, print_results
 from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
-from fleet.cli.sorting import BY_NAME, SortOptions
-from fleet.cli.state_text import describe_state
 from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
 from fleet.cli.update_options import UpdateOptions
 from fleet.cli.virtual_hardware import lacks_seed
@@ -49,7 +47,6 @@ from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
-from fleet.model.short_ids import shortened
 from fleet.names import qualified
 
 if TYPE_CHECKING:
@@ -58,9 +55,6 @@ if TYPE_CHECKING:
 app = CommandGroup()
 app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of an instance.")
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
-COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
-TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats
-BRIEF_COLUMNS: Final = ("name", "state", "node", "address", "cpus", "memory_mb", "disk_gb", "id")
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
@@ -74,7 +68,6 @@ EXAMPLES: Final = """Examples:
   fleet instance create --file web.yaml --node host-a
   fleet instance create big --cpus 64 --memory 256G --dry-run
 """
-Instance = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)]
 INSTANCES: Final = Argument(help="Each is [NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)
 Instances = Annotated[list[str], INSTANCES]
 OptionalInstances = Annotated[list[str] | None, INSTANCES]
@@ -185,56 +178,8 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
         print_screen(cli, created | names, "Once the guest runs, use its screen.")
 
 
-@app.command("list")
-def list_instances(
-    cli: CliContext,
-    order: SortOptions,
-    *,
-    state: Annotated[
-        str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING, PAUSED])
-    ] = None,
-    node: Annotated[str | None, completion.node_option("Only on this node")] = None,
-    all_nodes: Annotated[bool, Option("--all", help="Ignore the selection of `fleet node use`")] = False,
-    name: Annotated[str | None, Option(help="Only with this name", autocompletion=completion.instances)] = None,
-    search: Annotated[str | None, Option(help="A part of a name or an address, or the start of a uuid")] = None,
-    tag: Annotated[list[str] | None, Option(metavar="K[=V]", help="Only with this tag; repeatable")] = None,
-    namespace: Annotated[str | None, Option(help="Only in this namespace")] = None,
-    limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
-) -> None:
-    """List instances by name; in a pipe, newest first. Deleted instances appear only with --state deleted."""
-    if name is not None:
-        namespace, name = split(name, namespace)
-    if node is None and not all_nodes and (node := node_scope.load(cli)):
-        note(f"only node {node}, as selected with `fleet node use`; --all shows every node")
-    filters: dict[str, Any] = {"state": state, "node": node, "name": name, "search": search, "tag": tag}
-    instances = cli.api.get_all("/instances", limit=order.rows_to_read(limit), namespace=namespace, **filters)
-    if cli.output.is_human:
-        instances = [{**one, "state": describe_state(one), "address": str(endpoint_of(one) or "")} for one in instances]
-    if cli.output.is_brief:
-        instances = [_brief_row(cli, instance) for instance in instances]
-        columns: Sequence[str] = BRIEF_COLUMNS
-    else:
-        columns = TABLE_COLUMNS if cli.output.is_human else COLUMNS
-    instances = order.ordered(cli.output, instances, BY_NAME)[:limit]
-    cli.output.listing(instances, columns, title="instances")
-    print_waits(cli.output, instances)
-    if not instances:
-        note_unknown_node(cli, node)
-
-
-def _brief_row(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, Any]:
-    name = name_as_typed(cli, instance["namespace"], instance["name"])
-    return {**instance, "name": name, "id": shortened(instance["uuid"])}
-
-
-@app.command()
-def show(cli: CliContext, instance: Instance) -> None:
-    """Show an instance's state, uptime, addresses, size, disks and last snapshot. --verbose shows every field."""
-    found = cli.api.get(instance_path(cli, instance))
-    print_instance(cli, found)
-    print_login(cli, found)
-
-
+app.command("list")(list_instances)
+app.command()(show)
 app.command()(ssh)
 
 
