@@ -26,10 +26,12 @@ from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import Credential
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.ledger.records.access.secrets import shared
-from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
+from fleet.model.errors import DatabaseUnavailable, Unauthenticated
 from fleet.model.node_token import expiry_us
 from fleet.model.request import is_name
 from fleet.names import SYSTEM
+from fleet.services.access.caller import Caller as Caller  # noqa: PLC0414 - its earlier home
+from fleet.services.access.caller import require_admin as require_admin  # noqa: PLC0414
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:
@@ -54,44 +56,10 @@ _DUMMY_HASH: Final = f"$argon2id$v=19$m={_HASHER.memory_cost},t={_HASHER.time_co
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Caller:
-    """The namespace and key, or the node, behind a token. `expires_at_us` is the end of that key, if it has one."""
-
-    namespace: str
-    key: str = ""
-    node: str = ""
-    node_id: int | None = None
-    expires_at_us: int | None = None
-    read_only: bool = False
-
-    @property
-    def by(self) -> str:
-        """The caller's name in audit events."""
-        return f"node:{self.node}" if self.node else f"{self.namespace}/{self.key}"
-
-    @property
-    def is_admin(self) -> bool:
-        return self.namespace == SYSTEM
-
-    @property
-    def scope(self) -> str | None:
-        """The namespace that lists are limited to; None for the admin."""
-        return None if self.is_admin else self.namespace
-
-    def sees(self, namespace: str) -> bool:
-        return self.is_admin or self.namespace == namespace
-
-
 class Token(NamedTuple):
     token: str
     expires_in: int
     read_only: bool
-
-
-def require_admin(caller: Caller) -> None:
-    if not caller.is_admin:
-        raise Forbidden(f"only the namespace {SYSTEM} may do this")
 
 
 def hashed(key: str) -> str:

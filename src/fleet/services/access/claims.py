@@ -22,7 +22,7 @@ from fleet.model import custom_resources, errors
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
-from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.idempotency import RetryKey, once
 

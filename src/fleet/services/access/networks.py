@@ -18,7 +18,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.network_access import missing_features
 from fleet.model.node import Offer
 from fleet.model.spelling import suggestion
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 

@@ -11,7 +11,7 @@ from fleet.model.input_errors import invalid
 from fleet.model.quota import Quota, only_resources
 from fleet.model.request import is_name
 from fleet.model.resources import DIMENSIONS
-from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.declared_resources import require_declared
 
 

@@ -19,7 +19,7 @@ from fleet.ledger.records.history import backtests, request_history
 from fleet.ledger.records.history.backtests import Backtest, BacktestState
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import Conflict, DatabaseUnavailable, NoSuch
-from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger
 

@@ -16,7 +16,7 @@ from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
-from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images

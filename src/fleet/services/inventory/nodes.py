@@ -27,7 +27,7 @@ from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
 from fleet.model.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY, SampleIn
 from fleet.model.spelling import suggestion
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.inventory.pool_limits import pools_problem

@@ -18,7 +18,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
 from fleet.model.operation_params import CleanParams
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.deletion import orphaned_disks

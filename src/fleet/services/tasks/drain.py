@@ -23,7 +23,7 @@ from fleet.model.request import Reason
 from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.model.task_params import DrainDetails, DrainParams, WaveMoveDetails
 from fleet.placement.moves.companions import left_behind
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.inventory import nodes

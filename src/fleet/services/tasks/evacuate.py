@@ -33,7 +33,7 @@ from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, Ver
 from fleet.placement.moves.loss import Loss
 from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
 from fleet.services.disk_snapshots import reading

@@ -16,7 +16,7 @@ from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, 
 from fleet.model.features import Feature
 from fleet.model.lifecycle import SLEEPING, InstanceState
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.operations.node.node_queries import ask_node

@@ -13,7 +13,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.keyboard import TYPING_SECONDS_MAX, KeyPress
 from fleet.queue.console import HEARTBEAT_SECONDS, Ending, SessionEnded, SessionKind
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.node.attach import attach
 from fleet.services.operations.node.node_queries import ERROR_CHARACTERS_MAX

@@ -8,7 +8,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.console import HEARTBEAT_SECONDS, ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.queue.questions import MALFORMED
-from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.node.attach import attach
 
