@@ -28,7 +28,6 @@ from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.agent.scratch_watch import ScratchWatch
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths
-from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.measure.certificates import GALERA_CERTIFICATE, HOST_CERTIFICATE, has_stock
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
@@ -56,6 +55,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             arrivals = ArrivalWatch(measurer.hypervisor)
             Thread(target=arrivals.run, args=(daemon.stop,), name="arrivals", daemon=True).start()
     if settings.database_url:
+        from fleet.ledger.db.database import Database  # noqa: PLC0415 - a node with a token needs no SQLAlchemy
+
         if not daemon.options.simulated:
             log_how_to_switch()
         database = Database(settings.database_url)

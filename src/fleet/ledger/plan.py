@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from decimal import Decimal
-from typing import Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from fleet.ledger.records.discs import DiscChange
 from fleet.ledger.records.events import Event
@@ -22,7 +22,9 @@ from fleet.model.hardware import exclusive_of
 from fleet.model.network_access import Joins
 from fleet.model.resources import Amounts
 from fleet.model.supply import Need
-from fleet.placement.rules import Constraints
+
+if TYPE_CHECKING:  # it imports numpy, which sf-resources does not need
+    from fleet.placement.rules import Constraints
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,8 @@ def main(name: str) -> int:
     daemon = importlib.import_module(f"daemons.{name}")
     if name == "api":
         import_routes()
+    if name == "resources":
+        importlib.import_module("fleet.bootstrap")  # the ledger, which it imports late if it has a DATABASE_URL
     set_by_imports = {key: value for key, value in os.environ.items() if key not in inherited}
     assert threading.active_count() == 1, "an import has started a thread, which would not survive the fork"
     gc.freeze()

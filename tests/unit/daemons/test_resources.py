@@ -79,9 +79,9 @@ def test_node_with_rbd_watches_for_departures(monkeypatch):
     assert watching.wait(30)
 
 
-def test_daemon_loads_neither_the_scheduler_nor_the_queue():
+def test_daemon_loads_no_scheduler_queue_or_ledger():
     """They would slow its start, and take memory on every hypervisor."""
     program = "import sys, daemons.resources; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
 
-    assert {"fleet.services.base.context", "redis", "rq"}.isdisjoint(modules)
+    assert {"fleet.services.base.context", "redis", "rq", "numpy", "fleet.ledger", "sqlalchemy"}.isdisjoint(modules)

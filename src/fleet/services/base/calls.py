@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Concatenate, Final, Generic, P
 
 from pydantic import BaseModel, Field, TypeAdapter, create_model
 
-from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_names
 from fleet.model.errors import Forbidden
 
 if TYPE_CHECKING:
+    from fleet.ledger.db.database import Database
     from fleet.services.base.context import Context
 
 P = ParamSpec("P")
@@ -43,7 +42,7 @@ class ControlPlane(Protocol):
 class NodeScope:
     """The ledger as one node may use it. Without a node, the caller has `DATABASE_URL` and may act for any."""
 
-    db: Database
+    db: "Database"
     context: "Context | None" = None  # sf-resources has none
     node: str = ""
     node_id: int | None = None
@@ -111,4 +110,6 @@ def ping(scope: NodeScope) -> None:
 @node_call("nodes.ids", Lane.HEARTBEAT)  # the loop that feeds the watchdog waits for it
 def node_ids(scope: NodeScope, backend: str | None = None) -> dict[str, int]:
     """Return the ids of the nodes that the caller may act for, by name."""
+    from fleet.ledger.nodes import node_names  # noqa: PLC0415 - sf-resources starts sooner without the ledger
+
     return node_names.ids(scope.db, backend=backend) if scope.node_id is None else {scope.node: scope.node_id}

@@ -12,14 +12,15 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from fleet.backoff import Backoff
 from fleet.config import ConfigError, ConfigProblem, Settings, load_settings
-from fleet.ledger.db import migrate
-from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest, QueueUnavailable
 from fleet.telemetry import configure_logging, get_logger
+
+if TYPE_CHECKING:
+    from fleet.ledger.db.database import Database
 
 DONE: Final = 0
 BROKEN: Final = 1
@@ -84,7 +85,7 @@ class DaemonContext:
             self.stop.wait(pause)
         return False
 
-    def wait_for_database(self, database: Database) -> bool:
+    def wait_for_database(self, database: "Database") -> bool:
         return self.wait_for("the database", lambda: schema_ready(database))
 
 
@@ -107,7 +108,9 @@ def _check_redis_url(settings: Settings) -> None:
         raise ConfigError([ConfigProblem(key="REDIS_URL", where=settings.origin("REDIS_URL"), reason=reason)]) from None
 
 
-def schema_ready(database: Database) -> None:
+def schema_ready(database: "Database") -> None:
+    from fleet.ledger.db import migrate  # noqa: PLC0415 - sf-resources starts sooner without the ledger
+
     revision = migrate.current(database)
     if revision is None:
         raise DatabaseUnavailable("the database has no tables yet; make them with `fleet ctl migrate-db`")

@@ -1,15 +1,13 @@
 """The node calls of sf-resources."""
 
+# ruff: noqa: PLC0415  # sf-resources only sends these calls, and starts sooner without the ledger
+
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
-from fleet.ledger.nodes import outages, samples
-from fleet.ledger.records import operations
-from fleet.ledger.records.control_plane import cluster_config
-from fleet.ledger.records.history import usage
 from fleet.model import recovery_pace, storage_pools
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
@@ -34,7 +32,7 @@ _log = get_logger(__name__)
 
 def _validate(sample: SampleIn) -> SampleIn:
     """Apply the limits of `PUT /nodes/{name}/metrics`, but let no long message or unusable GPU cost the sample."""
-    from fleet.services.inventory.nodes import TEXT_MAX, SampleBody  # noqa: PLC0415 - only the API needs it
+    from fleet.services.inventory.nodes import TEXT_MAX, SampleBody
 
     body = SampleBody(
         age_seconds=float(sample.age_seconds),
@@ -131,6 +129,11 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace:
 
     Return the seconds until the next sample if the caller `follows_pace`. compat(0.3.0): its nodes accept only None.
     """
+    from fleet.ledger.nodes import samples
+    from fleet.ledger.records import operations
+    from fleet.ledger.records.control_plane import cluster_config
+    from fleet.ledger.records.history import usage
+
     taken = {}
     for node_id, report in reports.items():
         checked = _with_checked_pools(_with_checked_hardware(report), report)
@@ -159,6 +162,8 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace:
 @node_call("nodes.announce_stop", Lane.HEARTBEAT)
 def announce_stop(scope: NodeScope, node: str) -> None:
     """A daemon of the node stops on purpose. The worker makes this call too."""
+    from fleet.ledger.nodes import outages
+
     scope.require(node)
     outages.announce_stop(scope.db, node)
 
@@ -166,5 +171,7 @@ def announce_stop(scope: NodeScope, node: str) -> None:
 @node_call("nodes.announce_shutdown", Lane.HEARTBEAT)
 def announce_shutdown(scope: NodeScope, node: str) -> None:
     """The whole host shuts down or reboots, so its guests end too."""
+    from fleet.ledger.nodes import outages
+
     scope.require(node)
     outages.announce_shutdown(scope.db, node)

@@ -1,10 +1,14 @@
 """The calls with which a migration's source releases a held guest without its worker (`agent/departures.py`)."""
 
-from fleet.ledger.records import operations
-from fleet.ledger.records.queue import migration
-from fleet.ledger.records.queue.migration import Reservation
+# ruff: noqa: PLC0415  # sf-resources only sends these calls, and starts sooner without the ledger
+
+from typing import TYPE_CHECKING
+
 from fleet.model.lifecycle import OperationKind
 from fleet.services.base.calls import Id, Lane, NodeScope, node_call
+
+if TYPE_CHECKING:
+    from fleet.ledger.records.queue.migration import Reservation
 
 
 @node_call("departures.open_copy")
@@ -22,7 +26,10 @@ def report(scope: NodeScope, uuid: Id, operation_id: Id) -> None:
         scope.ctx.ask(reservation.destination, {"release_hold": uuid})
 
 
-def _sending(scope: NodeScope, uuid: str) -> Reservation | None:
+def _sending(scope: NodeScope, uuid: str) -> "Reservation | None":
+    from fleet.ledger.records import operations
+    from fleet.ledger.records.queue import migration
+
     reservation = migration.reservation(scope.db, uuid)
     if reservation is None or reservation.holder is None or reservation.source != scope.node_id:
         return None
