@@ -6,8 +6,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-# Fewer collections shorten the imports, and the objects of a batch are freed before a collection visits them.
-gc.set_threshold(20_000)
+GC_THRESHOLD = 20_000  # the objects of a batch are freed before a collection visits them
+
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its threads are unused and do not survive a fork
 os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # the search for them reads the metadata of every package
 
@@ -25,9 +25,14 @@ def hidden(module: str) -> Iterator[None]:
         del sys.modules[module]
 
 
-gc.disable()  # every daemon needs these modules until it ends, so no collection need scan them
+def end_imports() -> None:
+    """Turn the garbage collector on again. The imported modules stay until the end, so it need not scan them."""
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+    gc.enable()
+
+
+gc.disable()  # until `end_imports`
 # structlog imports rich if it can. That takes 0.1 s, for tracebacks that would log local variables such as secrets.
 with hidden("rich"):
     import fleet.services.base.daemon  # noqa: F401
-gc.freeze()
-gc.enable()

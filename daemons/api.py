@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from socket import socket
 
-from daemons import hidden
+from daemons import end_imports, hidden
 from fleet.api import open_files
 from fleet.api.certificate import ServedCertificate
 from fleet.api.prefork import WorkerPool
@@ -186,6 +186,7 @@ def _self_test(settings: Settings) -> int:
     return DONE if response.status == http.client.OK else BROKEN
 
 
+end_imports()
 DAEMON = Daemon(
     name="sf-api",
     summary="Serves the HTTP API and the web page.",

@@ -9,6 +9,7 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
+from daemons import end_imports
 from fleet import bootstrap
 from fleet.agent.api_client import check_api_url
 from fleet.config import Settings
@@ -154,6 +155,7 @@ def _once(reconciler: Reconciler) -> int:
     return DONE
 
 
+end_imports()
 DAEMON = Daemon(
     name="sf-reconciler",
     summary="Reconciles the ledger, marks missing nodes and wakes operations without a lease.",

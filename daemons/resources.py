@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Thread
 
+from daemons import end_imports
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
 from fleet.agent.arrivals import ArrivalWatch
@@ -154,6 +155,7 @@ def _gpus(settings: Settings) -> MachineGpus | None:
     return MachineGpus(this_driver(), file=file)
 
 
+end_imports()
 DAEMON = Daemon(
     name="sf-resources",
     summary="Measures this machine (or simulated nodes) and publishes the samples.",

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from threading import Event, Thread
 
+from daemons import end_imports
 from fleet import bootstrap
 from fleet.agent import allocator, clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
@@ -231,6 +232,7 @@ def _work(loop: Worker, control: ControlPlane, node: str) -> None:
         os._exit(DONE)
 
 
+end_imports()
 DAEMON = Daemon(
     name="sf-worker",
     summary="Carries out the operations of this machine's node (or of simulated ones).",

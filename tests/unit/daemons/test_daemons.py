@@ -30,7 +30,14 @@ def test_daemons_do_not_import_unused_libraries() -> None:
     code = "import sys, daemons.worker, daemons.resources, daemons.reconciler; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
 
-    assert {"alembic", "fastapi", "pycdlib", "rich", "typer"}.isdisjoint(imported)
+    assert {"alembic", "argon2", "fastapi", "jwt", "pycdlib", "rich", "typer"}.isdisjoint(imported)
+
+
+@pytest.mark.parametrize("name", ["api", "reconciler", "resources", "worker"])
+def test_garbage_is_collected_again_after_the_imports(name: str) -> None:
+    code = f"import gc, daemons.{name}; assert gc.isenabled()"
+
+    subprocess.run([sys.executable, "-c", code], timeout=120, check=True)
 
 
 @pytest.mark.parametrize(("option", "code"), [("password", 0), ("pasword", 2)])

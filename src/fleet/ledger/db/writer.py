@@ -25,11 +25,9 @@ from typing import Any, Final, NamedTuple
 
 import pymysql
 from pymysql.constants import ER
-from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import CreateTable
 
 from fleet.ledger.db.driver_errors import OUTSIDE_CLUSTER, TOO_MANY_CONNECTIONS
-from fleet.ledger.db.schema import metadata
 from fleet.telemetry import get_logger
 
 TERM: Final = "fleet_term"  # key in `Connection.info`: the term of the session; absent without Galera
@@ -176,6 +174,11 @@ def _read_or_create(connection: Any) -> Writer:
     except pymysql.ProgrammingError as error:
         if error.args[0] != ER.NO_SUCH_TABLE:
             raise
+    # Only a new ledger gets here, and daemons start sooner without these.
+    from sqlalchemy.dialects import mysql  # noqa: PLC0415
+
+    from fleet.ledger.db.schema import metadata  # noqa: PLC0415
+
     definition = CreateTable(metadata.tables["writer_slots"], if_not_exists=True)
     _query(connection, str(definition.compile(dialect=mysql.dialect())))
     return read(connection)
