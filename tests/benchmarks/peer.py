@@ -1,6 +1,7 @@
 """The peer: the wheel of the previous release, whose daemons run in turns with today's."""
 
-from collections.abc import Iterator, Sequence
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -56,3 +57,15 @@ def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Seque
 def against_peer(name: str, own: Figure, peers: Figure, at_most: float = COST_RATIO_MAX) -> Figure:
     """The ratio of two costs, with its bar."""
     return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=at_most)
+
+
+def costs_and_ratio(
+    name: str, turns: Mapping[str, list[float]], unit: str, at_most: float = COST_RATIO_MAX
+) -> list[Figure]:
+    """The median cost of each release's turns, and their ratio if the peer has run."""
+    costs = {
+        release: Figure(name=f"{name}: {release}", value=statistics.median(values), unit=unit, rounds=values)
+        for release, values in turns.items()
+    }
+    ratios = [against_peer(name, costs[FLEET], costs[PEER], at_most)] if PEER in costs else []
+    return [*costs.values(), *ratios]

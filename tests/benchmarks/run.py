@@ -156,6 +156,8 @@ class Bench:
 
     def run(self) -> None:
         self._without_servers()
+        if "starts" in self._only:
+            self._measure(lambda: starts.measure(self._releases(), self._pace[0]))
         if "guests" in self._only:
             self._guests()
         if "unwatched-guests" in self._only:
@@ -192,8 +194,6 @@ class Bench:
 
     def _on_shared_server(self) -> None:
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
-            if "starts" in self._only:
-                self._measure(lambda: starts.measure(server, self._pace[0]))
             for name, compare in CREATE_COMPARISONS.items():
                 if name in self._only:
                     self._measure(partial(compare, server, self._pace))

@@ -1,81 +1,124 @@
-"""Start times of the daemons and the command line."""
+"""The start of commands and daemons on the production path, in turns with the peer's. Two nodes have 20 guests each."""
 
 import os
 import resource
-import socket
-import statistics
 import subprocess
-import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
 
-from fleet.trial.control_plane import command_path
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET, PEER, peer_release
-from tests.benchmarks.stage import stage
+from tests.benchmarks.peer import costs_and_ratio, in_rotation, sites_with_fleets
+from tests.benchmarks.readiness import ready_daemon
 from tests.servers import free_port
+from tests.support.programs.releases import Release
+from tests.support.programs.terminal import Terminal
+from tests.support.scale.production_site import Node, ProductionSite
 
+NODES = 2
+GUESTS = 40
+TURNS_PER_ROUND = 3
+COMMAND_RATIO_MAX = 0.6
+DAEMON_RATIO_MAX = 0.75
+GUEST_NAME_PART = "-guest-"
 COMPLETIONS = {
-    "nodes": ("fleet node show node-", "node-00000"),
-    "instances": ("fleet instance show w", "web"),
-    "strategies": ("fleet explain --strategy b", "binpack"),
+    "instances to show": ("fleet instance show n", "node-00001-guest-19"),
+    "instances to stop": ("fleet instance stop n", "node-00001-guest-19"),
+    "nodes": ("fleet node show node-", "node-00001"),
     "states": ("fleet instance list --state r", "running"),
+    "strategies": ("fleet explain --strategy b", "binpack"),
 }
 
 
-def measure(server, rounds):
-    peer = peer_release()
-    with stage(server) as built:
-        built.grow(100)
-        with built.service() as plane:
-            env = os.environ | {
-                "FLEET_CONFIG": str(plane.state / "config"),
-                "FLEET_URL": plane.url,
-                "FLEET_KEY_FILE": str(plane.state / "admin.key"),
-                "FLEET_API_PORT": str(free_port()),
-                "FLEET_NODE_BACKEND": "simulated",
-                "XDG_CACHE_HOME": str(built.folder),
-            }
-            cases = [("fleet --help, processor time", 0.4, _help, ())]
-            cases += [(f"completion of {name}", 0.3, _complete, words) for name, words in COMPLETIONS.items()]
-            for name in ("api", "worker", "resources", "reconciler"):
-                cases.append((f"start of sf-{name}: {FLEET}", 1.5, _start, [command_path(f"sf-{name}")]))
-                if peer:
-                    cases.append((f"start of sf-{name}: {PEER}", None, _start, peer.daemon(name)))
-            _fleet(env, "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--disk", "1G")
-            _warm_up, *timed = ([run(env, *words) for _, _, run, words in cases] for _ in range(rounds + 1))
-    return [
-        Figure(name=name, value=statistics.median(seconds), unit="s", below=below, rounds=seconds)
-        for (name, below, *_), *seconds in zip(cases, *timed, strict=True)
-    ]
+@dataclass(frozen=True)
+class Programs:
+    """The programs of one release. Each method returns seconds."""
+
+    site: ProductionSite
+    node: Node
+
+    def list_into_pipe(self) -> float:
+        began = _seconds_of_children()
+        assert self._output("instance", "list").count(GUEST_NAME_PART) == GUESTS
+        return _seconds_of_children() - began
+
+    def list_on_terminal(self) -> float:
+        began = _seconds_of_children()
+        with Terminal(self.site.release.cli("instance", "list"), self._environment()) as terminal:
+            for _ in range(GUESTS):
+                terminal.expect(GUEST_NAME_PART.encode())
+            assert terminal.exit_code() == 0
+        return _seconds_of_children() - began
+
+    def complete(self, line: str, expected: str) -> float:
+        began = _seconds_of_children()
+        offered = self._output(_FLEET_COMPLETE="complete_bash", COMP_WORDS=line, COMP_CWORD=str(line.count(" ")))
+        assert expected in offered.split(), offered
+        return _seconds_of_children() - began
+
+    def start(self, daemon: str) -> float:
+        site = self.site
+        config = site.node_config(self.node) if daemon in {"worker", "resources"} else site.folder / "config"
+        command = [*site.release.daemon(daemon), "--config", str(config)]
+        variables = {"FLEET_API_PORT": str(free_port()), "SSL_CERT_FILE": str(site.certificate)}
+        with ready_daemon(command, os.environ | variables) as seconds:
+            return seconds
+
+    def _output(self, *words: str, **variables: str) -> str:
+        command = self.site.release.cli(*words)
+        return subprocess.check_output(command, env=self._environment() | variables, text=True, timeout=60)
+
+    def _environment(self) -> dict[str, str]:
+        return os.environ | {
+            "FLEET_URL": self.site.urls[0],
+            "FLEET_CA_FILE": str(self.site.certificate),
+            "FLEET_KEY_FILE": str(self.site.folder / "admin.key"),
+            "XDG_CACHE_HOME": str(self.site.folder),
+        }
 
 
-def _fleet(env, *words):
-    return subprocess.check_output([command_path("fleet"), *words], env=env, text=True, timeout=60)
+class Case(NamedTuple):
+    name: str
+    run: Callable[[Programs], float]
+    ratio_max: float
 
 
-def _help(env):
-    before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    _fleet(env, "--help")
-    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
+def _cases() -> Iterator[Case]:
+    listing = f"processor time of fleet instance list, {GUESTS} guests"
+    yield Case(f"{listing}, on a terminal", Programs.list_on_terminal, COMMAND_RATIO_MAX)
+    yield Case(f"{listing}, into a pipe", Programs.list_into_pipe, COMMAND_RATIO_MAX)
+    for subject, (line, expected) in COMPLETIONS.items():
+        complete = partial(Programs.complete, line=line, expected=expected)
+        yield Case(f"processor time of a tab completion of {subject}", complete, COMMAND_RATIO_MAX)
+    for daemon in ("api", "reconciler", "worker", "resources"):
+        yield Case(f"time until sf-{daemon} is ready", partial(Programs.start, daemon=daemon), DAEMON_RATIO_MAX)
 
 
-def _complete(env, line, expected):
-    began = time.monotonic()
-    words = _fleet(env | {"_FLEET_COMPLETE": "complete_bash", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))})
-    assert expected in words.split()
-    return time.monotonic() - began
+def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
+    figures = []
+    with _programs_of(releases) as programs:
+        for case in _cases():
+            for of_release in programs.values():
+                case.run(of_release)  # writes the bytecode and the token
+            seconds = defaultdict(list)
+            for name in in_rotation(list(programs), rounds * TURNS_PER_ROUND):
+                seconds[name].append(case.run(programs[name]))
+            figures += costs_and_ratio(case.name, seconds, "s", case.ratio_max)
+    return figures
 
 
-def _start(env, *command):
-    """Return the seconds until the daemon tells systemd that it is ready."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind("")  # the kernel chooses an abstract address
-        systemd.settimeout(60)
-        env = env | {"NOTIFY_SOCKET": "@" + systemd.getsockname()[1:].decode()}
-        began = time.monotonic()
-        with subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as daemon:
-            try:
-                while b"READY=1" not in systemd.recv(4096):
-                    assert time.monotonic() - began < 60, command
-                return time.monotonic() - began
-            finally:
-                daemon.terminate()
+@contextmanager
+def _programs_of(releases: Sequence[Release]) -> Iterator[dict[str, Programs]]:
+    with sites_with_fleets(releases, NODES) as fleets:
+        for site, nodes in fleets:
+            site.configure_nodes(nodes)
+            site.start_api()
+        yield {site.release.name: Programs(site, nodes[0]) for site, nodes in fleets}
+
+
+def _seconds_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
