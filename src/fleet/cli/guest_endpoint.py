@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from fleet.client.addresses import given_addresses_of
 from fleet.model.guest_address import split_endpoint, valid_addresses
 
 NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
@@ -30,9 +31,7 @@ def endpoint_of(instance: Mapping[str, Any]) -> GuestEndpoint | None:
 
     Each text is checked here, because it becomes an argument of ssh.
     """
-    from fleet.client import Instance  # completion loads this module
-
-    given = Instance.of(instance).given_addresses
+    given = given_addresses_of(instance.get("interfaces") or [], instance.get("fixed_addresses") or {})
     if given:
         return GuestEndpoint(given[0])
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))

@@ -3,12 +3,11 @@
 States are plain strings, so that a later release can add one.
 """
 
-from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from ipaddress import ip_address
 from typing import Any
 
+from fleet.client.addresses import addresses_of, given_addresses_of, is_address
 from fleet.client.decoding import Record
 from fleet.client.errors import Remedy
 
@@ -142,32 +141,18 @@ class Instance(Record):
     @property
     def given_addresses(self) -> list[str]:
         """Its automatic and fixed addresses, in the order of its interfaces."""
-        return _addresses_of(self.interfaces or self.fixed_addresses.values())  # compat(0.3.0): it has no `interfaces`
+        return given_addresses_of(self.interfaces, self.fixed_addresses)
 
     @property
     def automatic_addresses(self) -> list[str]:
         """The addresses of the interfaces that have one from a range."""
-        return _addresses_of(interface for interface in self.interfaces if interface["automatic"])
+        return addresses_of(interface for interface in self.interfaces if interface["automatic"])
 
     @property
     def known_addresses(self) -> list[str]:
         """Its automatic addresses; then those that its node has seen, or else its fixed ones."""
-        others = filter(_is_address, self.addresses or self.given_addresses)
+        others = filter(is_address, self.addresses or self.given_addresses)
         return list(dict.fromkeys([*self.automatic_addresses, *others]))
-
-
-def _addresses_of(interfaces: Iterable[Mapping[str, Any]]) -> list[str]:
-    addresses = (address.partition("/")[0] for interface in interfaces for address in interface["addresses"])
-    return list(filter(_is_address, addresses))
-
-
-def _is_address(text: str) -> bool:
-    """compat(0.1.0): its API passes on whatever a guest has reported. Python accepts almost any zone, after `%`."""
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return "%" not in text
 
 
 @dataclass(frozen=True, kw_only=True)
