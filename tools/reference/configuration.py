@@ -1,7 +1,10 @@
 """Print docs/reference/configuration.md."""
 
+from collections.abc import Iterable
+
 from fleet.config.keys import KEYS
-from fleet.model.config_value import Scope
+from fleet.model.config_groups import CLUSTER_GROUPS
+from fleet.model.config_value import ConfigKey, Scope
 
 COMMAND = "python -m tools.reference.configuration > docs/reference/configuration.md"
 INTRODUCTION = f"""# Configuration
@@ -25,19 +28,25 @@ HEADINGS = {
     Scope.PROCESS: "Every process",
     Scope.API: "`sf-api`",
     Scope.CONTROL_FILE: "Control node (file only, never over the API)",
-    Scope.CLUSTER: "Cluster (database)",
 }
+
+
+def table(keys: Iterable[ConfigKey]) -> str:
+    lines = ["| key | default | accepted | meaning |", "|---|---|---|---|"]
+    for key in keys:
+        default = f"`{key.default}`" if key.default else "not set"
+        meaning = key.meaning + ("; never shown" if key.secret else "")
+        lines.append(f"| `{key.name}` | {default} | {key.parser.accepted} | {meaning} |")
+    return "\n".join([*lines, ""])
 
 
 def page() -> str:
     lines = [INTRODUCTION]
     for scope, heading in HEADINGS.items():
-        lines += [f"## {heading}\n", "| key | default | accepted | meaning |", "|---|---|---|---|"]
-        for key in (key for key in KEYS.values() if key.scope is scope):
-            default = f"`{key.default}`" if key.default else "not set"
-            meaning = key.meaning + ("; never shown" if key.secret else "")
-            lines.append(f"| `{key.name}` | {default} | {key.parser.accepted} | {meaning} |")
-        lines.append("")
+        lines += [f"## {heading}\n", table(key for key in KEYS.values() if key.scope is scope)]
+    lines.append("## Cluster (database)\n")
+    for group in CLUSTER_GROUPS:
+        lines += [f"### {group.title}\n", f"{group.explanation}\n", table(KEYS[name] for name in group.keys)]
     return "\n".join(lines)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.config_groups import CLUSTER_GROUPS
 from tests.e2e.web.steps import MARKUP, reserve
 from tests.support.api.served import As, Names, Served
 from tests.support.programs.browser import Page
@@ -68,6 +69,19 @@ def test_setting_is_refused_at_its_field_changed_reset_and_found_in_the_audit_lo
     page.sees("Older than: Write a duration")
     page.fill("Older than", "1d")
     page.sees("No events found")
+
+
+def test_settings_stand_in_explained_groups_which_a_search_finds(served: Served, admin: As, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+
+    page.visit("settings")
+
+    assert page.texts("main h2") == [group.title for group in CLUSTER_GROUPS]
+    assert page.texts(".lead") == [group.explanation for group in CLUSTER_GROUPS]
+    keys = [setting["key"] for setting in admin.get("/admin/config").json()["items"]]
+    assert sorted(page.texts("[data-label=Setting] b")) == sorted(keys)
+    page.visit("settings?search=housekeeping")
+    assert page.texts("main h2") == ["Housekeeping"]
 
 
 def test_audit_log_shows_and_finds_deleted_instances_by_name(served, admin, page, new_name):

@@ -30,6 +30,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import short_ids
 from fleet.ledger.records.history import audit_names
 from fleet.model.body_problems import StrictModel
+from fleet.model.config_groups import CLUSTER_GROUPS
 from fleet.model.custom_resources import is_custom
 from fleet.model.input_errors import kind_of
 from fleet.model.node import NodeState, Scheduling
@@ -252,6 +253,16 @@ class ConfigAnswer(ResponseModel):
     warnings: list[str] = Field([], description="after a change: what conflicts with the settings for pools")
 
 
+class ConfigGroupAnswer(ResponseModel):
+    title: str
+    explanation: str
+    keys: list[str]
+
+
+class ConfigPage(Page[ConfigAnswer]):
+    groups: list[ConfigGroupAnswer] = Field(description="the keys by subject")
+
+
 class ConfigBody(StrictModel):
     """A configuration value. Numbers and booleans are converted to text."""
 
@@ -334,9 +345,10 @@ def verify_ledger(ctx: ContextDep, caller: AdminDep) -> Response:
 
 @router.get("/config", operation_id="config_list")
 @reads_only
-def list_config(ctx: ContextDep, caller: AdminDep) -> Page[ConfigAnswer]:
+def list_config(ctx: ContextDep, caller: AdminDep) -> ConfigPage:
     """List the cluster-wide keys."""
-    return Page(items=[ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)], next_cursor=None)
+    items = [ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)]
+    return ConfigPage(items=items, next_cursor=None, groups=[ConfigGroupAnswer.of(group) for group in CLUSTER_GROUPS])
 
 
 @router.get("/config/{key}", operation_id="config_show")

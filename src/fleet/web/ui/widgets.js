@@ -19,6 +19,7 @@ export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("
 export const empty = (...content) => el("p.empty", content);
 export const copyable = (text) => text && el("code.copy", text);
 export const link = (text, path, query) => el("a", { href: href(path, query) }, text);
+export const manualLink = (text, page) => el("a", { href: `/manual/${page}`, target: "_blank" }, text);
 export const nodeLink = (name) => name && (may("GET /nodes/{name}") ? link(name, `nodes/${name}`) : name);
 export const chips = (pairs, draw = String) => pairTexts(pairs).map((text) => el("span.chip", draw(text)));
 export const button = (text, onclick, kind = "") =>

@@ -4,13 +4,21 @@ import { mayChangeSettings, meaningOf, settingActions } from "../actions/setting
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import { link, pageHeader, table, when } from "../ui/widgets.js";
+import { link, manualLink, pageHeader, section, table, when } from "../ui/widgets.js";
 
 async function load(_cursor, { search = "", state }) {
   const words = search.toLowerCase().split(/[\s_]+/);
-  const matches = ({ key, meaning }) => words.every((word) => `${key} ${meaning}`.toLowerCase().includes(word));
-  const { items } = await get("/admin/config");
-  return { items: items.filter((setting) => matches(setting) && (!state || setting.is_set === (state === "set"))) };
+  const matches = ({ key, meaning, is_set: isSet }, title) =>
+    words.every((word) => `${title} ${key} ${meaning}`.toLowerCase().includes(word)) &&
+    (!state || isSet === (state === "set"));
+  // compat(0.4.0): its API, which may answer during a roll-out, has no groups
+  const { items, groups = [{ title: "All", keys: items.map(({ key }) => key) }] } = await get("/admin/config");
+  const byKey = new Map(items.map((setting) => [setting.key, setting]));
+  const found = groups.map((group) => ({
+    ...group,
+    settings: group.keys.map((key) => byKey.get(key)).filter((setting) => matches(setting, group.title)),
+  }));
+  return { items: found.filter(({ settings }) => settings.length > 0) };
 }
 
 const value = ({ value: text, is_set: isSet, updated_at: at, updated_by: by }) => [
@@ -26,8 +34,14 @@ const settingTable = (settings) =>
     Action: mayChangeSettings() && settingActions,
   });
 
+const groupSection = ({ title, explanation, settings }) =>
+  section(title, [el("p.soft.lead", explanation), el("div.settings", settingTable(settings))]);
+
 export const settingsView = () => [
-  pageHeader("Settings", null, link("History of changes", "audit", { type: "cluster", object: "config" })),
+  pageHeader("Settings", null, [
+    manualLink("Reference", "reference/configuration.md"),
+    link("History of changes", "audit", { type: "cluster", object: "config" }),
+  ]),
   filterBar(
     { name: "search", label: "Name or meaning" },
     { name: "state", label: "Value", choices: ["set", "default"] },
@@ -35,7 +49,7 @@ export const settingsView = () => [
   pagedList({
     seconds: 5,
     load,
-    draw: settingTable,
+    draw: (groups) => groups.map(groupSection),
     none: ["No cluster-wide setting matches. Those of one machine are in its ", el("code", "/etc/sf/config"), "."],
   }),
 ];
