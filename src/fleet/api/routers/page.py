@@ -1,4 +1,4 @@
-"""The files of the web console, and the permissions by which it hides actions. All its data comes through the API."""
+"""The files of the web console and of the manual, and the permissions by which the console hides actions."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,7 +11,7 @@ from pydantic import Field
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from fleet.api import novnc, xterm
+from fleet.api import manual, novnc, xterm
 from fleet.api.dependencies import CallerDep, refuses_tenants
 from fleet.api.read_only import access_to, reads_only
 from fleet.api.routing import make_router
@@ -46,6 +46,13 @@ FRAME_HEADERS: Final = {
 }
 # A frame with an origin of its own can load a module only with CORS.
 SCREEN_FILE_HEADERS: Final = HEADERS | {"Access-Control-Allow-Origin": "*"}
+
+MANUAL_PAGE: Final = "/manual/"
+# The manual has the origin of the token, and needs no script.
+MANUAL_HEADERS: Final = HEADERS | {
+    "Content-Security-Policy": "default-src 'none'; style-src 'self'; img-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+}
 
 
 class PermissionsAnswer(ResponseModel):
@@ -113,6 +120,14 @@ async def _novnc_module(request: Request) -> Response:
     return Response(module, 200, SCREEN_FILE_HEADERS, MEDIA_TYPES[".js"])
 
 
+def _manual_file(request: Request) -> Response:
+    name = request.path_params["name"] or manual.INDEX
+    if name not in manual.files():
+        raise NoSuch("page")
+    return Response(manual.content(name), 200, MANUAL_HEADERS, manual.MEDIA_TYPES[Path(name).suffix])
+
+
+router.routes.append(Route(f"{MANUAL_PAGE}{{name:path}}", _manual_file))
 router.routes.append(Route(f"{SCREEN_PAGE}status", _screen_status))
 router.routes.append(Route(f"{SCREEN_PAGE}novnc/{{name:path}}", _novnc_module))
 router.routes.append(Route(f"{TERMINAL_PAGE}status", _terminal_status))
