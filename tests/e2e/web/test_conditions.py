@@ -26,6 +26,11 @@ CONDITION = {
     "is_planned": True,
     "muted_until": None,
 }
+NO_CONDITIONS = """{
+    window.realFetch = fetch;
+    const calm = async () => Response.json({conditions: [], unknown: []});
+    window.fetch = (path, options) => (path === "/attention" ? calm() : realFetch(path, options));
+}"""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -43,9 +48,10 @@ def sign_in(admin: As, page: Page, namespace: str, key_name: str, *, read_only: 
     page.visit("")
 
 
-def drawn(page: Page, answer: dict[str, Any], selector: str) -> list[str]:
+def drawn(page: Page, answer: dict[str, Any], selector: str, failed_checks: int | None = 0) -> list[str]:
     """Return the texts of these elements in the list that the console draws for an answer."""
-    parts = f"[module.conditionList({json.dumps(answer)}, () => false)].flat(Infinity).filter(Boolean)"
+    arguments = f"{json.dumps(answer)}, () => false, {json.dumps(failed_checks)}"
+    parts = f"[module.conditionList({arguments})].flat(Infinity).filter(Boolean)"
     found = f"[...box.querySelectorAll({json.dumps(selector)})].map((part) => part.textContent)"
     script = f"{{ const box = document.createElement('div'); box.append(...{parts}); return {found}; }}"
     return list(in_module(page, "ui/conditions.js", script))
@@ -110,13 +116,26 @@ def test_unknown_kind_is_shown_and_its_texts_stay_text(admin: As, page: Page) ->
     assert drawn(page, answer, ".badge") == ["fatal", "caused by the maintenance"]
 
 
-def test_calm_is_claimed_only_when_known_and_differs_from_the_checks(admin: As, page: Page) -> None:
+def test_calm_is_claimed_only_when_known(admin: As, page: Page) -> None:
     sign_in(admin, page, "system", "calm")
 
-    (calm,) = drawn(page, {"conditions": [], "unknown": []}, ".notice")
+    (calm,) = drawn(page, {"conditions": [], "unknown": []}, ".notice.good")
+    (unchecked,) = drawn(page, {"conditions": [], "unknown": []}, ".notice.neutral", failed_checks=None)
     (incomplete,) = drawn(page, {"conditions": [], "unknown": ["broken_rules"]}, ".notice")
     (of_earlier_api,) = drawn(page, {"unknown": []}, ".notice")
 
-    assert calm.startswith("Nothing needs attention now. The checks below ask something else")
+    assert calm == "Nothing needs attention now."
+    assert unchecked == "Nothing has broken, but the checks below have not answered."
     assert incomplete.startswith("Could not find out all about broken rules.")
     assert of_earlier_api.startswith("Could not find out what needs attention.")
+
+
+def test_failing_checks_keep_the_overview_from_being_green(admin: As, page: Page) -> None:
+    failing = [check for check in admin.get("/status").json()["checks"] if not check["ok"]]
+    page.run(NO_CONDITIONS)
+
+    sign_in(admin, page, "system", "checks")
+
+    page.sees(f"not ready to lose a host: see {len(failing)} failing checks below")
+    assert page.texts(".notice.good") == []
+    page.run("window.fetch = realFetch; null")

@@ -2,7 +2,7 @@
 
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { sentence } from "../lib/format.js";
+import { counted, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { badge, copyable, link, notice, section, when } from "./widgets.js";
 
@@ -82,24 +82,28 @@ function doubts(unknown) {
   );
 }
 
-function calm() {
-  // The checks are polled separately, so this is said whatever they answer.
-  const difference = " The checks below ask something else: whether the fleet would recover if a host failed.";
-  return notice("good", "Nothing needs attention now.", may("GET /status") && el("span.soft", difference));
+/** It is green only if no check below it says otherwise. `failedChecks` is null until they answer. */
+function calm(failedChecks) {
+  if (failedChecks === 0) return notice("good", "Nothing needs attention now.");
+  const reservation =
+    failedChecks === null
+      ? "the checks below have not answered"
+      : `the fleet is not ready to lose a host: see ${counted(failedChecks, "failing check")} below`;
+  return notice("neutral", `Nothing has broken, but ${reservation}.`);
 }
 
 const couldNotFindOut = (reason) => notice("warn", "Could not find out what needs attention. ", reason);
 
-export function conditionList({ conditions, unknown }, actionFor) {
+export function conditionList({ conditions, unknown }, actionFor, failedChecks = 0) {
   // compat(0.4.0): its API, which may answer during a roll-out, lists no conditions
   if (!conditions) return couldNotFindOut("An API of an earlier release has answered; this ends with the roll-out.");
-  if (!conditions.length && !unknown.length) return calm();
+  if (!conditions.length && !unknown.length) return calm(failedChecks);
   return [unknown.length > 0 && doubts(unknown), conditions.length > 0 && rows(conditions, actionFor)];
 }
 
-/** `actionFor(condition)` returns the button of its row, or false. */
-export function conditionSection(actionFor) {
-  const shown = (answer) => conditionList(answer, actionFor);
+/** `actionFor(condition)` returns the button of its row, or false. `failedChecks()` counts those shown below. */
+export function conditionSection(actionFor, failedChecks) {
+  const shown = (answer) => conditionList(answer, actionFor, failedChecks());
   // An earlier "nothing" must not stay on the page, not even dimmed.
   const failed = (error) => couldNotFindOut(sentence(error.message));
   const content = live(() => get("/attention").then(shown, failed), { seconds: POLL_SECONDS });

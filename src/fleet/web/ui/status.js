@@ -48,9 +48,17 @@ export function statusReport({ can_lose_host: canLose, checks, guests }) {
   return el("details", summary, el("div.status-checks", checks.map(checkCard), guests && guestsCard(guests)));
 }
 
-export function statusSection() {
+/** `counted(failedChecks)` is called after each poll, with null if there was no answer. */
+export function statusSection(counted) {
+  function shown(status) {
+    counted(status.checks.filter(({ ok }) => !ok).length);
+    return statusReport(status);
+  }
   // An earlier "yes" must not stay on the page, not even dimmed.
-  const failed = (error) => notice("warn", "Could not find out. ", sentence(error.message));
-  const content = live(() => get("/status").then(statusReport, failed), { seconds: POLL_SECONDS });
+  function failed(error) {
+    counted(null);
+    return notice("warn", "Could not find out. ", sentence(error.message));
+  }
+  const content = live(() => get("/status").then(shown, failed), { seconds: POLL_SECONDS });
   return section("Could I lose a host now?", content);
 }

@@ -93,12 +93,24 @@ function latest(name, draw) {
   return section(`Latest ${name}`, content, link(`All ${name}`, name));
 }
 
+/** The conditions and the checks poll separately, because the checks are slow while a host is down. */
+function healthSections() {
+  const hasChecks = may("GET /status");
+  let failedChecks = hasChecks ? null : 0;
+  const conditions = conditionSection(muteButton, () => failedChecks);
+  function follow(count) {
+    if (count === failedChecks) return;
+    failedChecks = count;
+    conditions.querySelector("live-region").poll();
+  }
+  return [conditions, hasChecks && statusSection(follow)];
+}
+
 export function overviewView() {
   const withLoad = loadReader();
   return [
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
-    conditionSection(muteButton),
-    may("GET /status") && statusSection(),
+    healthSections(),
     live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
     el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
   ];
