@@ -122,7 +122,7 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
     page.sign_in("system", key)
     page.sees("read-only")
     views = page.run("$$('#sections a').map((link) => link.hash.slice(2))")
-    assert {"nodes", "namespaces", "backtests", "audit", "settings", "maintenance"} <= set(views)
+    assert {"nodes", "storage", "namespaces", "backtests", "audit", "settings", "maintenance"} <= set(views)
 
     for view in (*views, f"nodes/{node}", "namespaces/system", f"instances/{made['uuid']}"):
         page.visit(view)

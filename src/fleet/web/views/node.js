@@ -1,9 +1,10 @@
-// One node, with its cells, load, tasks, fencings, GPUs, instances and events.
+// One node: first its machine, its use and its guests, then its capacity, load, hardware and history.
 
+import { labelsButton } from "../actions/labels.js";
 import { nodeActions } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { amount, sentence } from "../lib/format.js";
+import { amount, counted, duration, percent, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { blockNotice } from "../ui/blocks.js";
 import { cellMap } from "../ui/cells.js";
@@ -13,16 +14,58 @@ import { cpuUseReader } from "../ui/guest-load.js";
 import { pagedList } from "../ui/list.js";
 import { nodeLoad } from "../ui/load.js";
 import { taskTable } from "../ui/task.js";
-import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
+import { chips, copyable, facts, link, meter, notice, pageHeader, section, tile } from "../ui/widgets.js";
 import { gpuUnitTable, instanceNames } from "./gpus.js";
 import { instanceTable } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
 
+/** compat(0.4.0): its API has no `host`, and its nodes report none. */
+function hostCard({ host = {}, metrics, arch }) {
+  const part = (title, value, note) =>
+    el("div", { key: title }, el("small", title), value ? el("p", value) : el("p.soft", "unknown"), el("small", note));
+  const sizes = [
+    metrics.cpu_cores && counted(metrics.cpu_cores, "core"),
+    metrics.cpu_threads && counted(metrics.cpu_threads, "thread"),
+    arch,
+  ];
+  return el(
+    "div.card.host",
+    part("Address", copyable(host.address)),
+    part("Processor", host.processor, sizes.filter(Boolean).join(" · ")),
+    part("Kernel", host.kernel),
+    part("Uptime", Number.isFinite(host.uptime_seconds) && duration(host.uptime_seconds)),
+  );
+}
+
+function shareTile(title, used, total, whole) {
+  if (!(total > 0 && Number.isFinite(used))) return tile(title, "unknown");
+  return tile(title, percent(used / total), `of ${whole}`, meter(used, total));
+}
+
+/** What the host measures. The last sample of a missing node says nothing about the present. */
+function useTiles({ state, metrics, capacity }) {
+  const now = state === "missing" ? {} : metrics;
+  const memoryUsed = now.memory_max - now.memory_available - (now.memory_idle_pages_mb ?? 0);
+  const diskUsed = now.disk_total_gb - now.disk_free_gb;
+  const running = Number.isFinite(now.instances_active) && `${now.instances_active} active on the host`;
+  return el(
+    "div.tiles",
+    shareTile("CPU in use", now.cpu_busy, now.cpu_capacity, counted(now.cpu_capacity, "thread")),
+    shareTile("Memory in use", Math.max(0, memoryUsed), now.memory_max, amount(now.memory_max, "memory_mb")),
+    shareTile("Disk in use", diskUsed, now.disk_total_gb, amount(now.disk_total_gb, "disk_gb")),
+    tile("Instances", amount(capacity?.used.instances ?? 0), running),
+  );
+}
+
+const featureList = (features = []) =>
+  features.length > 0 && el("details", el("summary.soft", "Show"), features.join(", "));
+
 const details = (node) =>
   facts({
-    Labels: chips(node.labels, (search) => link(search, "nodes", { search })),
+    Labels: Object.keys(node.labels).length
+      ? chips(node.labels, (search) => link(search, "nodes", { search }))
+      : el("span.soft", "none"),
     Region: node.region,
-    Architecture: node.arch,
     Backend: node.backend,
     Storage: node.capacity?.storage ?? "local",
     Swap: amount(node.metrics.memory_swap_mb, "memory_mb"),
@@ -30,7 +73,7 @@ const details = (node) =>
     "Memory shortfall": amount(node.memory_shortfall_mb, "memory_mb"),
     Networks: node.worker?.networks.join(", "),
     Worker: node.worker?.version,
-    Features: node.worker?.features.join(", "),
+    Features: featureList(node.worker?.features),
     "Last sample": sampleAge(node),
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
@@ -74,17 +117,19 @@ export const nodeView = (name) =>
         ([pool, { offline }]) => offline && notice("bad", sentence(`Pool ${pool} is offline: ${offline}`)),
       ),
       node.hardware?.problems.map((problem) => notice("warn", sentence(problem))),
+      hostCard(node),
+      useTiles(node),
+      section("Instances", instanceList(name), link("Open in the list", "instances", { node: name })),
       el(
         "div.columns",
-        section("Capacity", el("div.card.stack", nodeUsage(node))),
-        section("Details", el("div.card", details(node))),
+        section("Committed capacity", el("div.card.stack", nodeUsage(node))),
+        section("Details", el("div.card", details(node)), labelsButton(node)),
       ),
       hasHardware && section("Hardware", cellMap(node.hardware)),
       nodeLoad(node),
       tasks.items.length > 0 && section("Tasks", taskTable(tasks.items), link("All tasks", "tasks", { node: name })),
       fencings.items.length > 0 && section("Fencings", fencingTable(fencings.items)),
       units.length > 0 && section("GPUs", gpuUnitTable(units, holders)),
-      section("Instances", instanceList(name)),
       section("Events", eventList(`/nodes/${name}`)),
     ];
   });

@@ -88,10 +88,8 @@ export function nodeUsage(node) {
   if (capacity === null) return el("p.soft", "Accepts instances after its first sample.");
   const diskUsed = (metrics.disk_total_gb ?? NaN) - (metrics.disk_free_gb ?? NaN);
   const measured = {
-    cpus: metrics.cpu_total_instance_vcpus,
     memory_mb: metrics.memory_total_instance_actual,
     disk_gb: Math.max(0, diskUsed - (metrics.disk_foreign_gb ?? 0)), // The limit excludes foreign data too.
-    instances: metrics.instances_active,
   };
   const bar = ([name, label]) => usage(label, name, capacity.used[name], capacity.limit[name], measured[name]);
   const realSizes = overcommitted(node);

@@ -1,0 +1,29 @@
+// Purges a leftover.
+
+import { may, request } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { fileSize } from "../lib/format.js";
+import { openAction } from "../ui/dialog.js";
+import { button, notice } from "../ui/widgets.js";
+
+const purge = ({ id, path, size_bytes: bytes, instance_name: name, namespace }) => ({
+  title: "Purge a leftover",
+  confirm: "Purge",
+  danger: true,
+  preview: () => [
+    el("p", el("code", path), name && ` belonged to ${namespace}/${name}.`),
+    notice("warn", `This destroys its ${fileSize(bytes)}, which may be the only copy. You cannot undo it.`),
+  ],
+  async run() {
+    const { finished } = await request("DELETE", `/storage/leftovers/${id}`);
+    return finished ? null : el("p", "Its node is still deleting the files. They stay in the list until then.");
+  },
+});
+
+export const mayPurge = () => may("DELETE /storage/leftovers/{leftover_id}");
+
+export function purgeButton(leftover) {
+  const open = button("Purge", () => openAction(purge(leftover)), "danger");
+  open.ariaLabel = `Purge ${leftover.path}`;
+  return open;
+}
