@@ -1,6 +1,6 @@
 // The frame of the web console: sign-in, navigation, and the view that the address names.
 
-import { may, session, setSession, signIn } from "./lib/api.js";
+import { get, may, session, signIn, signOut } from "./lib/api.js";
 import { el, nodesOf, patch } from "./lib/dom.js";
 import { sentence } from "./lib/format.js";
 import { outage, refresh } from "./lib/live.js";
@@ -27,6 +27,7 @@ import { quotasView } from "./views/quotas.js";
 import { rulesView } from "./views/rules.js";
 import { settingsView } from "./views/settings.js";
 import { snapshotView, snapshotsView } from "./views/snapshots.js";
+import { storageView } from "./views/storage.js";
 import { taskView, tasksView } from "./views/tasks.js";
 
 /** The pages by subject. One that is `under` another has no link of its own. */
@@ -42,6 +43,7 @@ const GROUPS = {
   ],
   Hosts: [
     { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
+    { path: "storage", title: "Storage", needs: "GET /storage/leftovers", view: storageView },
     { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
     { path: "maintenance", title: "Maintenance", needs: "GET /maintenance", view: maintenanceView },
   ],
@@ -115,6 +117,11 @@ function showTitle() {
   document.title = [main.querySelector("h1")?.textContent, "fleet"].filter(Boolean).join(" · ");
 }
 
+async function showVersion() {
+  const { version } = await get("/healthz").catch(() => ({})); // The view reports an outage.
+  patch(at("version"), version);
+}
+
 /** An expired session only hides its view, so that the same user finds a half-filled form again. */
 function showSession(reason) {
   closeDialogs();
@@ -125,6 +132,7 @@ function showSession(reason) {
   if (!session) return at("key").focus();
   at("user").textContent = at("namespace").value = session.namespace;
   at("read-only").hidden = !session.read_only;
+  showVersion();
   if (viewOwner !== identity()) return showView();
   main.focus();
   main.querySelector(".preview")?.dispatchEvent(new Event("input", { bubbles: true }));
@@ -137,8 +145,8 @@ at("login").addEventListener("submit", (event) => {
     patch(at("login-problem"), sentence(error.message));
   });
 });
-at("sign-out").addEventListener("click", () => {
-  setSession(null);
+at("sign-out").addEventListener("click", signOut);
+addEventListener("signout", () => {
   showView();
   showTitle();
 });

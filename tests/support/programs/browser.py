@@ -23,17 +23,23 @@ FOCUSED_NAME = """(
 
 
 class Page:
-    """One tab, driven through the DevTools protocol: JSON messages that end with a NUL byte."""
+    """The tab that `session` names, driven through the DevTools protocol: JSON messages that end with a NUL byte."""
 
     def __init__(self, browser: Any) -> None:
         self.browser, self.unread = browser, b""
         self.errors: list[Any] = []  # uncaught exceptions and violations of the CSP
         self.session: dict[str, str] = {}
+        self.open_tab("about:blank")
+
+    def open_tab(self, url: str) -> None:
+        """Continue in a new tab. To return to another one, restore its `session`."""
+        self.session = {}
         target = self.send("Target.createTarget", url="about:blank")
         self.session = self.send("Target.attachToTarget", flatten=True, **target)
         self.send("Emulation.setFocusEmulationEnabled", enabled=True)
         self.send("Runtime.enable")
         self.send("Log.enable")
+        self.send("Page.navigate", url=url)
 
     def send(self, method: str, **params: Any) -> Any:
         command = json.dumps({"id": 1, "method": method, "params": params, **self.session})

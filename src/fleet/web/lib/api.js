@@ -1,14 +1,15 @@
 // The session and its calls to the public API.
 
+import { beginLogin, endLogin, followOtherTabs, keepSession, keptSession } from "./shared-login.js";
+
 const TIMEOUT_MS = { read: 15_000, write: 60_000 };
 const OUTAGE_CODES = [undefined, "database_unavailable", "overloaded"];
-const STORAGE_KEY = "fleet.console";
 
 /**
  * The token, the answer of `GET /auth/permissions` and the placement's `stages`, or null. Each change fires
  * "sessionchange" on the window.
  */
-export let session = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
+export let session = keptSession();
 
 /** A problem document. `status` is 0 if no answer arrived. */
 export class Problem extends Error {
@@ -22,10 +23,23 @@ export class Problem extends Error {
   }
 }
 
-export function setSession(value, reason = "") {
+function setSession(value, reason = "") {
   session = value;
-  sessionStorage.setItem(STORAGE_KEY, JSON.stringify(value));
+  keepSession(value);
   dispatchEvent(new CustomEvent("sessionchange", { detail: reason }));
+}
+
+function leave() {
+  setSession(null);
+  dispatchEvent(new Event("signout"));
+}
+
+followOtherTabs({ changed: setSession, signedOut: leave });
+
+/** Sign out in all tabs. Each fires "signout" on its window. */
+export function signOut() {
+  endLogin();
+  leave();
 }
 
 export async function signIn(namespace, key) {
@@ -37,7 +51,7 @@ export async function signIn(namespace, key) {
     read("/auth/permissions"),
     read("/placements/stages").catch(noStages),
   ]);
-  setSession({ token, ...permissions, stages });
+  setSession({ token, ...permissions, stages, login: beginLogin() });
 }
 
 /** Whether the user may call a route, such as "POST /nodes/{name}/drain". */
