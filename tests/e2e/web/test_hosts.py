@@ -32,9 +32,10 @@ def test_node_leads_with_its_machine_use_and_guests(served: Served, admin: As, p
     assert page.fits()
 
 
-def test_node_of_an_earlier_release_shows_no_made_up_figure(served: Served, page: Page, new_name: Names) -> None:
+def test_node_of_an_earlier_release_has_unknown_figures(served: Served, admin: As, page: Page, new_name: Names) -> None:
     node = new_name("node")
     served.node(node)
+    admin.put(f"/nodes/{node}", {"backend": "libvirt"}).raise_for_status()
     page.sign_in("system", served.admin_key)
 
     page.visit(f"nodes/{node}")
@@ -89,6 +90,7 @@ def test_leftover_is_purged_after_a_warning(served: Served, page: Page) -> None:
 
     page.activate("Purge")
     page.sees("You cannot undo it")
+    page.sees("run fleet ctl rebuild-ledger first")
     assert folder.exists()
     page.activate("Purge")
 

@@ -33,4 +33,4 @@ const changeLabels = ({ name, labels }) => ({
 });
 
 export const labelsButton = (node) =>
-  may("PUT /nodes/{name}") && button("Change labels", () => openAction(changeLabels(node)));
+  may("PUT /nodes/{name}") && button("Change labels", () => openAction(changeLabels(node)), "plain");

@@ -1,18 +1,22 @@
 // Purges a leftover.
 
 import { may, request } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, withCode } from "../lib/dom.js";
 import { fileSize } from "../lib/format.js";
 import { openAction } from "../ui/dialog.js";
 import { button, notice } from "../ui/widgets.js";
 
-const purge = ({ id, path, size_bytes: bytes, instance_name: name, namespace }) => ({
+const RECOVERABLE = ["unknown_instance", "unknown_disk", "unknown_snapshot"];
+const REBUILD_FIRST = "After a restore of the ledger, run `fleet ctl rebuild-ledger` first. It may take this back.";
+
+const purge = ({ id, origin, path, size_bytes: bytes, instance_name: name, namespace }) => ({
   title: "Purge a leftover",
   confirm: "Purge",
   danger: true,
   preview: () => [
     el("p", el("code", path), name && ` belonged to ${namespace}/${name}.`),
     notice("warn", `This destroys its ${fileSize(bytes)}, which may be the only copy. You cannot undo it.`),
+    RECOVERABLE.includes(origin) && el("p", withCode(REBUILD_FIRST)),
   ],
   async run() {
     const { finished } = await request("DELETE", `/storage/leftovers/${id}`);

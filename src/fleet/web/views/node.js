@@ -20,9 +20,10 @@ import { instanceTable } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
 
 /** compat(0.4.0): its API has no `host`, and its nodes report none. */
-function hostCard({ host = {}, metrics, arch }) {
+function hostCard({ host = {}, metrics, arch, backend }) {
+  const absent = backend === "simulated" ? "simulated" : "unknown";
   const part = (title, value, note) =>
-    el("div", { key: title }, el("small", title), value ? el("p", value) : el("p.soft", "unknown"), el("small", note));
+    el("div", { key: title }, el("small", title), value ? el("p", value) : el("p.soft", absent), el("small", note));
   const sizes = [
     metrics.cpu_cores && counted(metrics.cpu_cores, "core"),
     metrics.cpu_threads && counted(metrics.cpu_threads, "thread"),

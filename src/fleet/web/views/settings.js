@@ -4,7 +4,7 @@ import { mayChangeSettings, meaningOf, settingActions } from "../actions/setting
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import { link, manualLink, pageHeader, section, table, when } from "../ui/widgets.js";
+import { link, pageHeader, section, table, when } from "../ui/widgets.js";
 
 async function load(_cursor, { search = "", state }) {
   const words = search.toLowerCase().split(/[\s_]+/);
@@ -38,10 +38,7 @@ const groupSection = ({ title, explanation, settings }) =>
   section(title, [el("p.soft.lead", explanation), el("div.settings", settingTable(settings))]);
 
 export const settingsView = () => [
-  pageHeader("Settings", null, [
-    manualLink("Reference", "reference/configuration.md"),
-    link("History of changes", "audit", { type: "cluster", object: "config" }),
-  ]),
+  pageHeader("Settings", null, link("History of changes", "audit", { type: "cluster", object: "config" })),
   filterBar(
     { name: "search", label: "Name or meaning" },
     { name: "state", label: "Value", choices: ["set", "default"] },
