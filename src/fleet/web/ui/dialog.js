@@ -10,9 +10,9 @@ import { button, warningsOf } from "./widgets.js";
 /**
  * Takes the options of `Form`, and returns the dialog. It shows what `run(body, {signal, report})` returns, or else
  * closes. Until then it shows what `run` passes to `report`. Closing it aborts `signal`. With `mustShowResult`, it
- * opens again if it was closed before `run` returned.
+ * opens again if it was closed before `run` returned. `above(form)` returns what stands above the fields.
  */
-export function openAction({ title, intro, run, mustShowResult, ...options }) {
+export function openAction({ title, intro, run, mustShowResult, above, ...options }) {
   const owner = session;
   const dialog = el("dialog", { "aria-label": title }, el("h2", title));
   const close = button("Close", () => dialog.close());
@@ -47,7 +47,7 @@ export function openAction({ title, intro, run, mustShowResult, ...options }) {
       "div.fields",
       form.fields.map((field) => field.element),
     );
-  const body = el("div.stack", intro && el("p.soft", withCode(intro)), fields, form.output);
+  const body = el("div.stack", intro && el("p.soft", withCode(intro)), above?.(form), fields, form.output);
   form.element.append(body, el("footer.row", interim, close, form.submit));
   dialog.append(form.element);
   show(dialog);

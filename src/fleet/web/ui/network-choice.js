@@ -1,4 +1,4 @@
-// Checkboxes for the networks of a new instance. They edit a field of names, which also takes others.
+// Checkboxes for the networks of an instance. They edit a field of names, which also takes others.
 
 import { addressCount } from "../lib/addresses.js";
 import { get, may } from "../lib/api.js";
@@ -31,7 +31,13 @@ async function offeredNetworks() {
   return [...networks.items.map(described), ...others.map((name) => ({ name, details: "node network" }))];
 }
 
-export function networkChoice(field) {
+function noteOfCreate(networks) {
+  const fallback = `${networks.length ? "If you tick none, the" : "The"} guest joins its node's default network.`;
+  return [fallback, networks.length > NETWORKS_SHOWN && " Type the names of others under “More network options”."];
+}
+
+/** `note(networks)` returns the text below the checkboxes. */
+export function networkChoice(field, note = noteOfCreate) {
   const choices = el("div.choices", { "aria-busy": "true" });
   function followField() {
     const names = field.read() ?? [];
@@ -39,9 +45,7 @@ export function networkChoice(field) {
   }
   function show(networks) {
     const boxes = networks.slice(0, NETWORKS_SHOWN).map((network) => choice(field, network));
-    const fallback = `${networks.length ? "If you tick none, the" : "The"} guest joins its node's default network.`;
-    const more = networks.length > NETWORKS_SHOWN && " Type the names of others under “More network options”.";
-    patch(choices, boxes, el("small", fallback, more));
+    patch(choices, boxes, el("small", note(networks)));
     choices.ariaBusy = null;
     followField();
   }
