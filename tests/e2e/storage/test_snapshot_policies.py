@@ -94,6 +94,7 @@ def test_coverage_and_status_show_the_guest_that_is_left_out(served: Served, fle
     second = admin.get(f"/snapshot-coverage?limit=1&cursor={first['next_cursor']}").json()
     listed = [(guest["name"], guest["coverage"]) for guest in first["items"] + second["items"]]
     assert listed == [("b-left-out", "uncovered"), ("a-covered", "waiting")]
+    assert admin.get(f"/snapshot-coverage?uuid={second['items'][0]['uuid']}").json()["items"] == second["items"]
     assert "policy_off" in fleet("snapshot", "coverage").out
 
     report = " ".join(fleet("status").out.split())

@@ -1,6 +1,7 @@
 """Snapshot policies, and which guests they cover."""
 
 from typing import Annotated, Final
+from uuid import UUID
 
 from fastapi import Query
 from pydantic import AfterValidator, Field
@@ -13,6 +14,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.records.instance_queries.instance_search import UUID_FILTERS_MAX
 from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
 from fleet.model.body_problems import StrictModel
 from fleet.model.daily_window import DailyWindow
@@ -62,6 +64,7 @@ class SnapshotPolicyAnswer(ResponseModel):
 
 class CoverageSearch(Paging):
     namespace: Name | None = None
+    uuid: list[UUID] = Field([], max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")
 
 
 class LastGoodSnapshot(ResponseModel):
@@ -156,7 +159,8 @@ def list_coverage(
     db = ctx.database
     namespace = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
     skipped = query.number() or 0
-    guests = coverage.listing(db, namespace, query.limit + 1, skipped)
+    uuids = [str(uuid) for uuid in query.uuid] or None
+    guests = coverage.listing(db, namespace, query.limit + 1, skipped, uuids=uuids)
     last_good = disk_snapshots.last_good(db, [guest.uuid for guest in guests])
     return query.page(
         guests,

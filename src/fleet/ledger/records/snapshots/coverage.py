@@ -1,5 +1,6 @@
 """Which guests have scheduled snapshots, and how old their last good one is."""
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
@@ -15,6 +16,7 @@ _GUESTS = f"""
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS saved_at
     FROM instances i {JOIN_POLICY} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL} [AND i.namespace = :namespace]
+        [AND i.uuid IN :uuids]
 """
 _COVERAGE = f"""CASE WHEN cover = '{Cover.NO_DISK}' THEN '{Coverage.NO_DISK}'
     WHEN cover IN ('{Cover.NO_POLICY}', '{Cover.POLICY_OFF}', '{Cover.ADOPTED}') THEN '{Coverage.UNCOVERED}'
@@ -37,11 +39,13 @@ class GuestCoverage:
     coverage: Coverage
 
 
-def listing(db: Database, namespace: str | None, limit: int, skipped: int = 0) -> list[GuestCoverage]:
+def listing(
+    db: Database, namespace: str | None, limit: int, skipped: int = 0, *, uuids: Collection[str] | None = None
+) -> list[GuestCoverage]:
     """The worst come first, and among equals the guest that has been unsaved longest."""
-    return LIST.load(GuestCoverage, db, namespace=namespace, limit=limit, skipped=skipped)
+    return LIST.load(GuestCoverage, db, namespace=namespace, uuids=uuids, limit=limit, skipped=skipped)
 
 
 def counts(db: Database, namespace: str | None = None) -> dict[Coverage, int]:
-    found = {row["coverage"]: int(row["guests"]) for row in COUNT.all(db, namespace=namespace)}
+    found = {row["coverage"]: int(row["guests"]) for row in COUNT.all(db, namespace=namespace, uuids=None)}
     return {coverage: found.get(coverage, 0) for coverage in Coverage}
