@@ -34,6 +34,15 @@ def test_summaries_name_no_stage_and_no_code(served: Served, page: Page) -> None
     assert in_module(page, "sentences/decisions.js", written) == list(expected.values())
 
 
+def test_brief_decision_has_no_counts_and_no_scores(page: Page) -> None:
+    page.sees("Sign in")
+    summary = "hv1 is the first choice of the 2 nodes that fit (ruled out: 1 cordoned); strategy spread: 3 % committed"
+
+    brief = in_module(page, "sentences/decisions.js", f"module.briefDecision({json.dumps({'summary': summary})})")
+
+    assert brief == "hv1 is the first choice of the 2 nodes that fit"
+
+
 def test_steps_and_backticks_do_not_show(page: Page) -> None:
     page.sees("Sign in")
     operation = {"kind": "create", "state": "running", "step": "hypervisor_create:1", "error": "see `fleet status`"}

@@ -11,7 +11,13 @@ const MEMBERS_SHOWN = 10;
 
 export const GROUP_FIELDS = [
   { name: "count", label: "Count", type: INTEGER, hint: "Creates NAME-1, NAME-2 and so on: all or none." },
-  { name: "apart", label: "Keep apart by", suggest: ["node"], hint: "Write node, or a node label such as rack." },
+  {
+    name: "apart",
+    label: "Keep apart by",
+    suggest: ["node"],
+    placeholder: "nothing",
+    hint: "With `node`, no two share a node. With a node label such as `rack`, no two share a rack.",
+  },
 ];
 
 export const isGroup = ({ count, apart }) => count !== undefined || apart !== undefined;

@@ -5,7 +5,9 @@ import { el } from "../lib/dom.js";
 import { counted, duration, heading, size } from "../lib/format.js";
 import { bootImageNames } from "../lib/images.js";
 import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY, SSH_KEYS } from "../lib/types.js";
+import { listed } from "../sentences/phrases.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
+import { grouped } from "../ui/field.js";
 import { followOperation } from "../ui/operation.js";
 import { notice, warningsOf } from "../ui/widgets.js";
 import { clearedHardware, hardwareFields } from "./hardware.js";
@@ -14,6 +16,7 @@ import { previewPlacement, remedies } from "./placement.js";
 import { shutdownField } from "./shutdown.js";
 import { update } from "./update.js";
 
+const MEMORY_STEP_MB = 128;
 const TPM_MISSING =
   "The state of its TPM is missing. Restore a snapshot that has it. " +
   "A new TPM has none of its secrets, so an encrypted disk then needs its recovery key.";
@@ -58,16 +61,19 @@ const rescue = ({ image, pool }) => ({
   preview: () => el("p", `The temporary disk is charged in the pool ${pool} until the rescue ends.`),
 });
 
+export const destinationField = (placeholder) => ({
+  name: "node",
+  label: "Destination",
+  placeholder,
+  suggest: "/nodes",
+  hint: "A named node overrides labels, rules and affinity.",
+});
+
 const migrate = ({ uuid, node, state, placement }) => ({
   intro: `The instance and its disks leave ${node}.${state === "running" ? " The guest keeps running." : ""}`,
   fields: [
-    session.admin && {
-      name: "node",
-      label: "Destination",
-      placeholder: placement.node && placement.node !== node ? `${placement.node}, its pin` : "the best node",
-      suggest: "/nodes",
-      hint: "A named node overrides labels, rules and affinity.",
-    },
+    session.admin &&
+      destinationField(placement.node && placement.node !== node ? `${placement.node}, its pin` : "the best node"),
     session.admin && {
       name: "bandwidth_mb",
       label: "Bandwidth",
@@ -95,22 +101,51 @@ function resized(instance, typed) {
   return Object.keys(amounts).length ? { ...body, custom_resources: amounts } : body;
 }
 
+/** Says whether the guest must restart for a size. `live_size` in `model/sizes.py` has the same rules. */
+export function restartNotice(instance, { cpus = instance.cpus, memory_mb: memoryMb = instance.memory_mb }) {
+  if (instance.external || !["running", "paused"].includes(instance.state)) return null;
+  const addedMb = memoryMb - instance.memory_mb;
+  const lateCpus = cpus > instance.cpus && cpus > instance.max_cpus;
+  const lateMemory = addedMb > 0 && (memoryMb > instance.max_memory_mb || addedMb % MEMORY_STEP_MB > 0);
+  if (lateCpus || lateMemory) {
+    const late = listed([lateCpus && "vCPUs", lateMemory && "memory"]);
+    return notice("warn", `This needs a restart. The guest gets all its new ${late} only after you press Reboot.`);
+  }
+  if (cpus < instance.cpus || addedMb < 0) {
+    return el("p", "The guest shrinks at once if it cooperates, or else at its next start.");
+  }
+  return (cpus > instance.cpus || addedMb > 0) && el("p", "The guest grows without a restart.");
+}
+
+/** Few instances use them, so they are folded away unless this one does. */
+function specialFields(instance) {
+  const customCount = Object.keys(instance.custom_resources).length;
+  const fields = [
+    ...(instance.external ? [] : hardwareFields(instance)),
+    {
+      name: "custom_resources",
+      label: "Custom resources",
+      type: { ...AMOUNTS, rows: customCount + 2 },
+      value: instance.custom_resources,
+      hint: "One name=amount per line. Remove a line to give the resource back.",
+    },
+  ];
+  const isUsed = instance.dedicated || instance.huge_pages_mb > 0 || customCount > 0;
+  return isUsed ? fields : grouped("Cores, huge pages and custom resources", fields);
+}
+
 const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
   intro: `It has ${size({ ...instance, ...pending?.current })}. It migrates if the new size does not fit on ${node}.`,
   fields: [
     { name: "cpus", label: "vCPUs", type: INTEGER, value: (pending?.target ?? instance).cpus },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: (pending?.target ?? instance).memory_mb },
     { name: "disk_gb", label: "Disk", type: DISK, value: (pending?.target ?? instance).disk_gb },
-    ...(instance.external ? [] : hardwareFields(instance)),
-    {
-      name: "custom_resources",
-      label: "Custom resources",
-      type: { ...AMOUNTS, rows: Object.keys(instance.custom_resources).length + 2 },
-      value: instance.custom_resources,
-      hint: "One name=amount per line. Remove a line to give the resource back.",
-    },
+    ...specialFields(instance),
   ],
-  preview: (body, form) => previewPlacement({ ...resized(instance, body), instance: uuid, reason: "resize" }, form),
+  preview(body, form) {
+    const explained = { ...resized(instance, body), instance: uuid, reason: "resize" };
+    return previewPlacement(explained, form, restartNotice({ ...instance, ...pending?.current }, body));
+  },
   async run(body) {
     const answer = await post(`/instances/${uuid}/resize`, resized(instance, body));
     const partial = answer.pending_resize;

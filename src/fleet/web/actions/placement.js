@@ -1,9 +1,9 @@
 // The preview of a placement, and the remedies of a refusal as buttons.
 
-import { get, may, post, request } from "../lib/api.js";
+import { get, may, post, request, session } from "../lib/api.js";
 import { el, withCode } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
-import { decisionSentence, inPlainWords } from "../sentences/decisions.js";
+import { briefDecision, decisionSentence, inPlainWords } from "../sentences/decisions.js";
 import { rankingFacts } from "../ui/decision.js";
 import { openAction } from "../ui/dialog.js";
 import { button, facts, notice, warningsOf } from "../ui/widgets.js";
@@ -37,7 +37,8 @@ function asEdit(change) {
   return change;
 }
 
-function remedy({ text, change, by }, form) {
+function remedy({ text: advice, change, by }, form) {
+  const text = session.admin ? advice.replace(/^Have the admin name /, "Name ") : advice;
   const changes = change.filter(({ action }) => action !== "retry").map(asEdit);
   const { edits = [], calls = [] } = Object.groupBy(changes, ({ action }) => (action ? "calls" : "edits"));
   const canCall = ({ action, to }) => may(FLEET_CHANGES[action]?.[0]) && to !== null;
@@ -73,7 +74,15 @@ export const imageReminder = () =>
     "There is room, but a guest without an image, a snapshot or a disc has nothing to boot.",
   );
 
-export async function previewPlacement(body, form) {
+const ranking = (decision) =>
+  el(
+    "div.stack",
+    decision.outcome !== "refused" && el("p", withCode(sentence(decisionSentence(decision)))),
+    facts(rankingFacts(decision)),
+  );
+
+/** `effect` is shown if the request fits. */
+export async function previewPlacement(body, form, effect) {
   const decision = await post("/placements/explain", body);
   if (decision.obstacle) return notice("bad", sentence(decision.obstacle));
   const unpaid = decision.charged_to?.refuses;
@@ -82,11 +91,12 @@ export async function previewPlacement(body, form) {
   const verdict = el("p", el("b", fits ? "It fits." : "It does not fit."));
   const objection = unpaid && ` But ${sentence(inPlainWords(unpaid.detail))}`;
   return [
-    notice(fits ? "good" : "bad", verdict, sentence(decisionSentence(decision)), objection),
+    notice(fits ? "good" : "bad", verdict, sentence(briefDecision(decision)), objection),
+    fits && effect,
     !fits && body.make_room && notice("busy", "Create will first move other instances, if that makes room."),
     !fits && body.wait_for_capacity_seconds > 0 && notice("busy", "Create will wait, if capacity can become free."),
     warningsOf(decision),
     remedies(decision, form),
-    facts(rankingFacts(decision)),
+    el("details", el("summary.soft", "How the nodes were ranked"), ranking(decision)),
   ];
 }

@@ -1,11 +1,13 @@
-// The dialog that changes an instance in place.
+// The dialogs that change an instance in place.
 
-import { request, session } from "../lib/api.js";
+import { may, request, session } from "../lib/api.js";
 import { changedKeys, differs, unlessEmpty } from "../lib/changes.js";
 import { el } from "../lib/dom.js";
-import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
-import { ifWarned } from "../ui/dialog.js";
-import { warningsOf } from "../ui/widgets.js";
+import { FLAG, JSON_VALUE, NOTES, PAIRS, RESTART } from "../lib/types.js";
+import { ifWarned, openAction } from "../ui/dialog.js";
+import { grouped } from "../ui/field.js";
+import { ruleFields } from "../ui/rule-field.js";
+import { button, warningsOf } from "../ui/widgets.js";
 import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
 import { scheduleFields } from "./schedule.js";
@@ -29,21 +31,67 @@ const LABELS = {
   ...HARDWARE_NOUNS,
 };
 
-/** Send only what the user has changed, so that the changes of others since the dialog opened stay. */
-function changes(before, after) {
-  const replaced = (old, value) => (differs(old, value) ? (value ?? null) : undefined);
-  const number = (name) => (differs(before[name], after[name]) ? (after[name] ?? 0) : undefined);
-  const isObject = (value = {}) => value?.constructor === Object;
+const FORCE = { name: "force", label: "Force it if it breaks a constraint", type: FLAG };
+
+// A dialog sends only what the user has changed, so that the changes of others since it opened stay.
+const replaced = (old, value) => (differs(old, value) ? (value ?? null) : undefined);
+
+/** The preview and the submission of a dialog. `bodyOf` turns what was typed into the update. */
+function sender({ uuid }, bodyOf) {
+  const send = (typed, more) => request("PATCH", `/instances/${uuid}`, { ...bodyOf(typed), ...more });
   return {
-    name: replaced(before.name, after.name),
-    tags: changedKeys(before.tags, after.tags),
-    metadata: isObject(after.metadata) ? changedKeys(before.metadata, after.metadata) : after.metadata,
+    async preview(typed) {
+      const answer = await send(typed, { dry_run: true });
+      const changed = answer.changed.map((name) => LABELS[name] ?? name).join(", ");
+      return [el("p", changed ? `This changes its ${changed}.` : "Nothing has changed yet."), warningsOf(answer)];
+    },
+    run: async (typed) => ifWarned("The instance was updated.", await send(typed)),
+  };
+}
+
+const constraintsOf = (instance) => ({
+  placement: { node: instance.placement.node ?? undefined, labels: instance.placement.labels },
+  placement_rules: unlessEmpty(instance.placement_rules),
+  affinity: unlessEmpty(instance.metadata.affinity),
+});
+
+function constraintFields(instance) {
+  const constraints = constraintsOf(instance);
+  const { node, labels } = constraints.placement;
+  return [
+    ...ruleFields(constraints),
+    {
+      name: "placement.node",
+      label: "Pin",
+      value: node,
+      placeholder: "none",
+      suggest: session.admin ? "/nodes" : [instance.node].filter(Boolean),
+      hint: "A drain or a rebalance does not move a pinned instance.",
+    },
+    { name: "placement.labels", label: "Node labels", type: PAIRS, value: labels, hint: "One key=value per line." },
+  ];
+}
+
+function changedConstraints(instance, after) {
+  const before = constraintsOf(instance);
+  return {
     placement: {
       node: replaced(before.placement.node, after.placement?.node),
       labels: changedKeys(before.placement.labels, after.placement?.labels),
     },
     placement_rules: replaced(before.placement_rules, after.placement_rules),
     affinity: replaced(before.affinity, after.affinity),
+    force: after.force,
+  };
+}
+
+function changedSettings(before, after) {
+  const number = (name) => (differs(before[name], after[name]) ? (after[name] ?? 0) : undefined);
+  const isObject = (value = {}) => value?.constructor === Object;
+  return {
+    name: replaced(before.name, after.name),
+    tags: changedKeys(before.tags, after.tags),
+    metadata: isObject(after.metadata) ? changedKeys(before.metadata, after.metadata) : after.metadata,
     protected: differs(before.protected, after.protected) ? Boolean(after.protected) : undefined,
     restart: differs(before.restart, after.restart) ? (after.restart ?? "no") : undefined,
     shutdown_seconds: number("shutdown_seconds"),
@@ -52,7 +100,6 @@ function changes(before, after) {
     snapshot_policy: differs(before.snapshot_policy, after.snapshot_policy)
       ? (after.snapshot_policy ?? "on")
       : undefined,
-    force: after.force,
   };
 }
 
@@ -65,9 +112,6 @@ export function update(instance) {
     name: instance.name,
     tags,
     metadata: unlessEmpty(metadata),
-    placement: { node: instance.placement.node ?? undefined, labels: instance.placement.labels },
-    placement_rules: unlessEmpty(instance.placement_rules),
-    affinity: unlessEmpty(affinity),
     protected: instance.protected || undefined,
     restart: instance.restart === "no" ? undefined : instance.restart,
     shutdown_seconds: instance.external ? undefined : instance.shutdown_seconds,
@@ -76,46 +120,51 @@ export function update(instance) {
     snapshot_policy: maySchedule && instance.snapshot_policy === "off" ? "off" : undefined,
   };
   const setsRates = session.admin && !instance.external;
-  const send = (body, more) =>
-    request("PATCH", `/instances/${instance.uuid}`, {
-      ...changes(before, body),
-      ...(setsRates && changedRates(instance, body)),
-      virtual_hardware: changedHardware(instance, body),
-      reset_variables: changedReset(instance, body),
-      ...more,
-    });
+  const powerFields = [
+    shutdownField({ value: before.shutdown_seconds, required: true }),
+    { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
+  ];
   return {
     intro: "The guest is neither restarted nor moved.",
     fields: [
       { name: "name", label: "Name", value: before.name, required: true },
-      {
-        name: "placement.node",
-        label: "Pin",
-        value: before.placement.node,
-        placeholder: "none",
-        suggest: session.admin ? "/nodes" : [instance.node].filter(Boolean),
-      },
-      { name: "tags", label: "Tags", type: PAIRS, value: tags, hint: "One key or key=value per line." },
-      { name: "placement.labels", label: "Node labels", type: PAIRS, value: before.placement.labels },
-      { name: "placement_rules", label: "Rules", type: JSON_VALUE, value: before.placement_rules },
-      { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
-      { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
       ...(maySchedule ? scheduleFields(before) : []),
-      !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
-      ...(setsRates ? rateFields(instance) : []),
-      ...changeableHardwareFields(instance),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
-      !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
-      { name: "force", label: "Force it if it breaks a constraint", type: FLAG },
+      { name: "tags", label: "Tags", type: PAIRS, value: tags, hint: "One key or key=value per line." },
+      ...grouped("Shutdown and restart", instance.external ? [] : powerFields),
+      ...grouped("Placement", [...constraintFields(instance), FORCE]),
+      ...grouped("Virtual hardware", changeableHardwareFields(instance)),
+      ...grouped("Rate limits", setsRates ? rateFields(instance) : []),
+      { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata, group: "Metadata as JSON" },
     ],
-    async preview(body) {
-      const answer = await send(body, { dry_run: true });
-      const changed = answer.changed.map((name) => LABELS[name] ?? name).join(", ");
-      return [el("p", changed ? `This changes its ${changed}.` : "Nothing has changed yet."), warningsOf(answer)];
-    },
-    async run(body) {
-      const answer = await send(body);
-      return ifWarned("The instance was updated.", answer);
-    },
+    ...sender(instance, (typed) => ({
+      ...changedSettings(before, typed),
+      ...changedConstraints(instance, typed),
+      ...(setsRates && changedRates(instance, typed)),
+      virtual_hardware: changedHardware(instance, typed),
+      reset_variables: changedReset(instance, typed),
+    })),
   };
+}
+
+function updateButton(instance, text, dialog, kind) {
+  if (!may("PATCH /instances/{uuid}") || ["deleting", "deleted"].includes(instance.state)) return null;
+  return button(text, () => openAction({ confirm: "Save", ...dialog() }), kind);
+}
+
+export const placementButton = (instance) =>
+  updateButton(instance, "Change rules", () => ({
+    title: `Rules of ${instance.name}`,
+    intro: "They apply whenever fleet moves the instance. It is not moved now.",
+    fields: [...constraintFields(instance), FORCE],
+    ...sender(instance, (typed) => changedConstraints(instance, typed)),
+  }));
+
+export function notesButton(instance) {
+  const dialog = () => ({
+    title: `Notes on ${instance.name}`,
+    fields: [{ name: "notes", label: "Notes", type: NOTES, value: instance.notes }],
+    ...sender(instance, ({ notes = "" }) => ({ notes: replaced(instance.notes, notes) })),
+  });
+  return updateButton(instance, "Edit notes", dialog, "plain");
 }

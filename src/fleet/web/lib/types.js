@@ -40,6 +40,7 @@ export const FLAG = { input: "checkbox" };
 export const RESTART = { ...FLAG, checked: "on-failure" };
 export const OFF = { ...FLAG, checked: "off" };
 export const DOCUMENT = { ...TEXT, rows: 3, file: true, verbatim: true };
+export const NOTES = { ...TEXT, rows: 10, verbatim: true };
 export const NAMES = { parse: (text) => split(text, /[\s,]/), show: (names) => names.join(", ") };
 export const INTEGER = { parse: (text) => (isInteger(text) ? +text : fail("Write a whole number")), show: String };
 

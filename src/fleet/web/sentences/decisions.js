@@ -1,7 +1,7 @@
 // Decisions in plain words. The words for stages and reasons are the service's own, from `GET /placements/stages`.
 
 import { session } from "../lib/api.js";
-import { amount, heading, resourceStyle } from "../lib/format.js";
+import { amount, heading, resourceStyle, sentence } from "../lib/format.js";
 import { resourceName, words } from "./phrases.js";
 
 /** For each code, a badge, and a sentence for a tenant from whom all but the code is hidden. */
@@ -73,3 +73,12 @@ export function decisionSentence({ summary, outcome }) {
   if (summary === outcome) return "A node was found for it";
   return inPlainWords(summary).replace(OPENING, heading);
 }
+
+/** The summary of a placement without its counts and scores. A refusal keeps them, because they are its reason. */
+export function briefDecision(decision) {
+  const whole = decisionSentence(decision);
+  if (decision.outcome === "refused") return whole;
+  return whole.replace(/; strategy .*/, "").replace(/ \(ruled out: [^)]*\)/, "");
+}
+
+export const refusalSentence = (message) => sentence(inPlainWords(message).replace(/^none of /, heading));

@@ -2,18 +2,15 @@
 
 import { get, session } from "../lib/api.js";
 import { el, withCode } from "../lib/dom.js";
-import { counted, sentence, size } from "../lib/format.js";
+import { counted, duration, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { decisionSentence, inPlainWords, reasonWords, refusalWords } from "../sentences/decisions.js";
+import { briefDecision, decisionSentence, inPlainWords, reasonWords, refusalWords } from "../sentences/decisions.js";
 import { abridge, words } from "../sentences/phrases.js";
+import { constraintSentences } from "../sentences/rules.js";
 import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when } from "./widgets.js";
 
 const PLACEMENTS_SEARCHED = 50;
 const MOVES = ["migrate", "evacuate"];
-const CONSTRAINTS = [
-  ...["gpu_kind", "gpu_profile", "region", "arch"],
-  ...["placement", "affinity", "placement_rules", "sleep_after_idle_seconds"],
-];
 
 export function rankingFacts({ ranked, ranked_total: total, counts = {}, dropped, strategy }) {
   const drops = Object.entries(counts).flatMap(([stage, reasons]) =>
@@ -28,9 +25,12 @@ export function rankingFacts({ ranked, ranked_total: total, counts = {}, dropped
 const wasCreated = ({ outcome, reason }) => outcome !== "refused" || !["create", "fork"].includes(reason);
 
 function details({ id, request, record, ...decision }) {
-  const constraints = CONSTRAINTS.filter((name) => request[name]).map(
-    (name) => `${words(name)} ${JSON.stringify(request[name])}`,
-  );
+  const constraints = [
+    ...constraintSentences(request),
+    request.gpu_kind && `GPUs of the kind ${request.gpu_kind}.`,
+    request.gpu_profile && `The MIG profile ${request.gpu_profile}.`,
+    request.sleep_after_idle_seconds && `Sleeps when idle for ${duration(request.sleep_after_idle_seconds)}.`,
+  ].filter(Boolean);
   const remedies = record.remedies ?? [{ text: record.remedy }];
   const help = ({ text, by }) =>
     text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
@@ -67,16 +67,25 @@ async function currentDecision({ uuid, node, decision_id: created }) {
   return items.find((decision) => decision.node === node)?.id;
 }
 
-/** The decision that has put an instance on its node, or that keeps it waiting. */
-export function placementCard(instance) {
+/** Draw the decision that has put an instance on its node, or that keeps it waiting. */
+function placementRegion(instance, draw) {
   async function load() {
     const id = await currentDecision(instance);
     if (!id) return el("p.soft", "No stored decision has placed it here.");
-    return el("div.stack", details(await get(`/decisions/${id}`)));
+    return draw(await get(`/decisions/${id}`));
   }
   const key = [instance.node, instance.decision_id, size(instance)].join(" ");
-  return el("div.card", live(load, { key, seconds: 60 }));
+  return live(load, { key, seconds: 60 });
 }
+
+export const placementSentence = (instance) =>
+  placementRegion(instance, (decision) => el("p", withCode(sentence(briefDecision(decision)))));
+
+export const placementCard = (instance) =>
+  el(
+    "div.card",
+    placementRegion(instance, (decision) => el("div.stack", details(decision))),
+  );
 
 export function decisionList(decisions) {
   const row = (decision) => {

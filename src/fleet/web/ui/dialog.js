@@ -41,17 +41,17 @@ export function openAction({ title, intro, run, mustShowResult, above, ...option
       close.focus();
     },
   });
-  const fields =
-    form.fields.length > 0 &&
-    el(
-      "div.fields",
-      form.fields.map((field) => field.element),
-    );
+  const fields = [...Map.groupBy(form.fields, (field) => field.group)].map(fieldGroup);
   const body = el("div.stack", intro && el("p.soft", withCode(intro)), above?.(form), fields, form.output);
   form.element.append(body, el("footer.row", interim, close, form.submit));
   dialog.append(form.element);
   show(dialog);
   return dialog;
+}
+
+function fieldGroup([title, fields]) {
+  const elements = fields.map((field) => field.element);
+  return title ? el("details.fold", el("summary", title), el("div.fields", elements)) : el("div.fields", elements);
 }
 
 /** A result for `run`: the dialog stays open only to show warnings. */

@@ -17,16 +17,19 @@ async function namesOf(source) {
   return items.map((item) => item.name);
 }
 
+/** A dialog folds these fields away under the title `group`. */
+export const grouped = (group, specs) => specs.map((spec) => ({ ...spec, group }));
+
 export class Field {
   /**
    * `name` is the value's path in the request. `suggest` is a list of values, a function that loads them, or the API
    * path of named things.
    */
-  constructor({ name, label, type = TEXT, hint, placeholder, required, suggest, value }) {
+  constructor({ name, label, type = TEXT, hint, placeholder, required, suggest, value, group }) {
     const id = `field-${++count}`;
     const typing = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
     const attributes = { id, name, placeholder, required, "aria-describedby": `${id}-notes`, ...typing };
-    Object.assign(this, { name, type, isFlag: type.input === "checkbox", error: el("small.bad") });
+    Object.assign(this, { name, type, group, isFlag: type.input === "checkbox", error: el("small.bad") });
     if (type.select) this.input = el("select", attributes, new Option(placeholder, ""));
     else if (type.rows) this.input = el("textarea", { ...attributes, rows: type.rows });
     else this.input = el("input", { ...attributes, type: type.input, list: suggest && `${id}-list` });

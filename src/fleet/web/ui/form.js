@@ -2,9 +2,8 @@
 
 import { Problem } from "../lib/api.js";
 import { el, patch } from "../lib/dom.js";
-import { sentence } from "../lib/format.js";
 import { applyChange, setAt, valueAt } from "../lib/paths.js";
-import { inPlainWords } from "../sentences/decisions.js";
+import { refusalSentence } from "../sentences/decisions.js";
 import { Field } from "./field.js";
 import { notice } from "./widgets.js";
 
@@ -23,7 +22,7 @@ export class Form {
    */
   constructor({ fields = [], confirm, danger, preview, previewFirst, run, refused }) {
     Object.assign(this, { danger, preview, previewFirst, run, refused });
-    this.fields = fields.filter(Boolean).map((spec) => new Field(spec));
+    this.fields = fields.filter(Boolean).map((spec) => new (spec.type?.Field ?? Field)(spec));
     this.output = el("div.stack.preview", { "aria-live": "polite" });
     this.submit = el(`button.primary.${danger ? "danger" : ""}`, { type: "submit" }, confirm);
     const oninput = () => {
@@ -142,6 +141,6 @@ export class Form {
     }
     if (errors.length && errors.every(({ field }) => this.field(field)))
       return notice("bad", "Correct the marked fields.");
-    return [notice("bad", sentence(inPlainWords(error.message))), this.refused?.(error.document, this)];
+    return [notice("bad", refusalSentence(error.message)), this.refused?.(error.document, this)];
   }
 }

@@ -19,6 +19,28 @@ const STEPS = new Map([
   ["replace", "replacing the disks"],
 ]);
 
+const OUTCOMES = new Map([
+  ["delete", "The instance was deleted."],
+  ["start", "The guest has started."],
+  ["resume", "The guest runs again."],
+  ["stop", "The guest has stopped."],
+  ["reboot", "The guest was rebooted."],
+  ["resize", "The instance was resized."],
+  ["migrate", "The instance has moved."],
+  ["snapshot", "The snapshot is ready."],
+  ["restore", "The snapshot was restored."],
+  ["rescue", "The guest has started from the rescue image."],
+  ["add_disk", "The disk was added."],
+  ["resize_disk", "The disk has grown."],
+  ["remove_disk", "The disk was removed."],
+  ["move_disk", "The disk has moved."],
+  ["change_disc", "The drive was changed."],
+]);
+
+function outcome(operation, kind) {
+  return OUTCOMES.get(kind) ?? OUTCOMES.get(kindOf(operation)) ?? `${heading(kind)} has finished.`;
+}
+
 /** For work, "running" would look like the state of an instance. */
 export const workBadge = (state) => badge(state === "running" ? "in progress" : state);
 
@@ -94,12 +116,12 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
   });
 
 function progress(operation, { inDialog = true, kind = kindOf(operation) }) {
-  const { state, node, error } = operation;
+  const { state, error } = operation;
   if (state === "done" && operation.step === "next_start")
     return notice("warn", `The running guest gets the ${medium(operation)} when fleet next starts or reboots it.`);
   if (state === "done" && operation.power_cut) return notice("warn", operation.warnings.map(sentence).join(" "));
   const warnings = operation.warnings.map((warning) => ` ${sentence(warning)}`);
-  if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".", ...warnings);
+  if (state === "done") return notice("good", outcome(operation, kind), ...warnings);
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));
   return el(

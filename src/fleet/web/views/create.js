@@ -30,10 +30,10 @@ import {
 import { goToCreated } from "../ui/dialog.js";
 import { Form } from "../ui/form.js";
 import { networkChoice } from "../ui/network-choice.js";
+import { ruleFields } from "../ui/rule-field.js";
 import { pageHeader } from "../ui/widgets.js";
 
 const OPEN_GROUPS = ["Instance", "Access"];
-const RULES_EXAMPLE = '[{"resource": "metal_server", "operator": "has", "tags": {"rack": "a"}}]';
 
 function poolNames() {
   const note = el("span");
@@ -120,8 +120,7 @@ const fieldGroups = (admin, linked) => ({
     { name: "region", label: "Region", placeholder: "any" },
     { name: "arch", label: "Architecture", placeholder: "the image's", suggest: ["amd64", "arm64"] },
     { name: "placement.labels", label: "Node labels", type: PAIRS, hint: "One key=value per line." },
-    { name: "affinity", label: "Affinity", type: JSON_VALUE, placeholder: '{"require_without_tag": ["role=db"]}' },
-    { name: "placement_rules", label: "Rules", type: JSON_VALUE, placeholder: RULES_EXAMPLE },
+    ...ruleFields(),
     { name: "strategy", label: "Strategy", placeholder: "the cluster's", hint: "Such as spread or keep-room." },
   ],
   "Cores and huge pages": hardwareFields(),
@@ -160,8 +159,8 @@ const fieldGroups = (admin, linked) => ({
     { name: "stopped", label: "Leave stopped", type: FLAG, hint: "The guest first boots at a start." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },
     { name: "notes", label: "Notes", type: DOCUMENT, hint: "Free text." },
-    { name: "metadata", label: "Metadata", type: JSON_VALUE, hint: "A JSON object." },
   ],
+  "Metadata as JSON": [{ name: "metadata", label: "Metadata", type: JSON_VALUE, hint: "A JSON object." }],
 });
 
 /** Until the user types a size, the disk follows the chosen image, snapshot or disc. */

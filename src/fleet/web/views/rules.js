@@ -2,15 +2,9 @@
 
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
+import { ruleSentence } from "../sentences/rules.js";
 import { pagedList } from "../ui/list.js";
 import { instanceLink, nodeLink, pageHeader, table } from "../ui/widgets.js";
-
-function inWords(rule) {
-  const group = rule.any_of ?? rule.all_of;
-  if (group) return `(${group.map(inWords).join(rule.any_of ? " or " : " and ")})`;
-  const tags = Object.entries(rule.tags).map(([key, value]) => `${key}=${value}`);
-  return `${rule.resource} ${rule.operator} ${tags.join(", ")}${rule.within ? ` within ${rule.within}` : ""}`;
-}
 
 export const rulesView = () => [
   pageHeader("Broken rules"),
@@ -22,8 +16,7 @@ export const rulesView = () => [
         Instance: (item) => [instanceLink(item.instance, item.name), el("small", item.namespace)],
         Node: (item) => nodeLink(item.node),
         Constraint: ({ constraint, rule, awaits_wave: awaitsWave }) => [
-          constraint,
-          rule && el("small", inWords(rule)),
+          rule ? ruleSentence(rule) : constraint,
           awaitsWave && el("small", "until the maintenance has finished its wave"),
         ],
         Neighbours: (item) => item.neighbours.map(({ uuid, name }) => el("span.chip", instanceLink(uuid, name))),
