@@ -8,6 +8,7 @@ import { FLAG } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { workBadge } from "../ui/operation.js";
 import { badge, instanceLink, notice, table } from "../ui/widgets.js";
+import { destinationField } from "./instance.js";
 import { shutdownField } from "./shutdown.js";
 
 const SENT_AT_ONCE = 4;
@@ -26,12 +27,23 @@ function deleteNote({ protected: isProtected, external, origin }) {
 const VERBS = {
   start: { effect: () => el("p", "The guests boot, wake or continue on their nodes.") },
   stop: {
-    fields: [...cutPower("force"), shutdownField({ placeholder: "their own" })],
+    fields: () => [...cutPower("force"), shutdownField({ placeholder: "their own" })],
     effect: ({ force }) => (force ? unsavedNotice() : el("p", "Each guest is asked to shut down.")),
   },
   reboot: {
-    fields: cutPower("hard"),
+    fields: () => cutPower("hard"),
     effect: ({ hard }) => (hard ? unsavedNotice() : el("p", "All guests restart at about the same time.")),
+  },
+  migrate: {
+    fields: () => [session.admin && destinationField("the best node for each")],
+    effect: () => el("p", "Running guests keep running."),
+    isNeedless: (instance, body) => Boolean(body.node) && instance.node === body.node,
+    note: (instance, body) => body.node && instance.node === body.node && "It is there already.",
+  },
+  snapshot: {
+    route: "POST /instances/{uuid}/snapshots",
+    send: ({ uuid }) => post(`/instances/${uuid}/snapshots`, {}),
+    effect: () => el("p", "Their disks are copied to the control plane. Running guests keep running."),
   },
   delete: {
     route: "DELETE /instances/{uuid}",
@@ -104,20 +116,24 @@ function follow(rows) {
 }
 
 function openDialog(verb, selection) {
-  const { fields, danger, effect, note, send } = VERBS[verb];
+  const { fields, danger, effect, note, send, isNeedless } = VERBS[verb];
   const instances = selection.items;
   const title = `${heading(verb)} ${counted(instances.length, "instance")}`;
-  const columns = { Instance: nameCell, Node: ({ node }) => node, Note: note && instances.some(note) && note };
+  const columns = (body) => {
+    const noteOn = (instance) => note?.(instance, body);
+    return { Instance: nameCell, Node: ({ node }) => node, Note: instances.some(noteOn) && noteOn };
+  };
   openAction({
     title,
     confirm: title,
-    fields,
+    fields: fields?.(),
     danger,
     mustShowResult: true,
-    preview: (body) => [effect(body), table(instances, (instance) => instance.uuid, columns)],
+    preview: (body) => [effect(body), table(instances, (instance) => instance.uuid, columns(body))],
     async run(body, { report }) {
       const sendOne = send ?? (({ uuid }) => post(`/instances/${uuid}/${verb}`, body));
-      const rows = await attemptAll(instances, sendOne, report);
+      const sendIfNeeded = (instance) => (isNeedless?.(instance, body) ? {} : sendOne(instance));
+      const rows = await attemptAll(instances, sendIfNeeded, report);
       // The others stay selected for another try.
       for (const { instance, error } of rows) if (!error) selection.remove(instance.uuid);
       return follow(rows);

@@ -10,7 +10,7 @@ const TYPING_MS = 250;
 
 /**
  * Each filter has `name`, `label`, and `choices` or a `placeholder`. `unset` is the text of the choice that selects
- * nothing. A change returns to the first page.
+ * nothing. A change returns to the first page, and keeps the order.
  */
 export function filterBar(...filters) {
   const controls = filters.filter(Boolean).map(({ name, label, choices, placeholder, unset = "any" }) => {
@@ -30,7 +30,7 @@ export function filterBar(...filters) {
   let timer;
   form.oninput = () => {
     clearTimeout(timer);
-    timer = setTimeout(() => form.isConnected && setQuery(values()), TYPING_MS);
+    timer = setTimeout(() => form.isConnected && setQuery({ ...values(), sort: route().query.sort }), TYPING_MS);
   };
   return form;
 }

@@ -10,13 +10,11 @@ import { blockNotice } from "../ui/blocks.js";
 import { cellMap } from "../ui/cells.js";
 import { eventList } from "../ui/events.js";
 import { fencingTable } from "../ui/fencing.js";
-import { cpuUseReader } from "../ui/guest-load.js";
-import { pagedList } from "../ui/list.js";
 import { nodeLoad } from "../ui/load.js";
 import { taskTable } from "../ui/task.js";
 import { chips, copyable, facts, link, meter, notice, pageHeader, section, tile } from "../ui/widgets.js";
 import { gpuUnitTable, instanceNames } from "./gpus.js";
-import { instanceTable } from "./instances.js";
+import { instanceList } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
 
 /** compat(0.4.0): its API has no `host`, and its nodes report none. */
@@ -79,14 +77,7 @@ const details = (node) =>
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
 
-function instanceList(node) {
-  const withCpuUse = cpuUseReader();
-  return pagedList({
-    load: (cursor) => get("/instances", { node, limit: 10, cursor }),
-    draw: (instances) => instanceTable(withCpuUse(instances)),
-    none: "No instances.",
-  });
-}
+const instancesOn = (node) => instanceList(() => ({ node }), { withNode: false, none: "No instances." });
 
 export const nodeView = (name) =>
   live(async () => {
@@ -120,7 +111,7 @@ export const nodeView = (name) =>
       node.hardware?.problems.map((problem) => notice("warn", sentence(problem))),
       hostCard(node),
       useTiles(node),
-      section("Instances", instanceList(name), link("Open in the list", "instances", { node: name })),
+      section("Instances", instancesOn(name), link("Open in the list", "instances", { node: name })),
       el(
         "div.columns",
         section("Committed capacity", el("div.card.stack", nodeUsage(node))),

@@ -13,7 +13,7 @@ import { statusSection } from "../ui/status.js";
 import { taskTable } from "../ui/task.js";
 import { useTiles } from "../ui/use.js";
 import { countTile, empty, link, meter, pageHeader, section, tile, unusedResources } from "../ui/widgets.js";
-import { createButton, instanceTable } from "./instances.js";
+import { briefInstanceTable, createButton } from "./instances.js";
 import { nodeGrid, overcommitted } from "./nodes.js";
 import { findQuota } from "./quotas.js";
 
@@ -88,7 +88,7 @@ async function ownUse() {
 function latest(name, draw) {
   const content = live(async () => {
     const { items } = await get(`/${name}`, { limit: ROWS });
-    return items.length ? draw(items, { brief: true }) : empty(`No ${name} yet.`);
+    return items.length ? draw(items) : empty(`No ${name} yet.`);
   });
   return section(`Latest ${name}`, content, link(`All ${name}`, name));
 }
@@ -112,6 +112,6 @@ export function overviewView() {
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
     healthSections(),
     live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
-    el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
+    el("div.columns", latest("instances", briefInstanceTable), latest("decisions", decisionList)),
   ];
 }
