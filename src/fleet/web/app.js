@@ -25,6 +25,7 @@ import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
 import { quotasView } from "./views/quotas.js";
 import { rulesView } from "./views/rules.js";
+import { searchBox } from "./views/search.js";
 import { settingsView } from "./views/settings.js";
 import { snapshotView, snapshotsView } from "./views/snapshots.js";
 import { storageView } from "./views/storage.js";
@@ -158,6 +159,7 @@ at("sidebar").addEventListener("keydown", (event) => {
   showMenu(false);
   at("menu").focus();
 });
+main.before(searchBox());
 at("skip").addEventListener("click", () => main.focus());
 addEventListener("polled", () => {
   const problem = outage();
@@ -166,7 +168,7 @@ addEventListener("polled", () => {
   showTitle();
 });
 addEventListener("keydown", (event) => {
-  const search = main.querySelector("[type=search]");
+  const search = main.querySelector("[type=search]") ?? at("search").querySelector("input");
   if (event.key !== "/" || !search || event.target.closest("input, textarea, dialog")) return;
   event.preventDefault();
   search.focus();
