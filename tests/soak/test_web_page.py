@@ -71,17 +71,17 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
     create(admin, "web", placement={"node": "hv1"})
     page.activate("web")
 
-    act(page, "Stop", "60 seconds", "Stop is done")
-    act(page, "Start", "boots on hv1", "Start is done")
-    act(page, "Reboot", "restarts on hv1", "Reboot is done")
-    act(page, "Resize", "It fits", "Resize is done", Memory="2G")
+    act(page, "Stop", "60 seconds", "The guest has stopped")
+    act(page, "Start", "boots on hv1", "The guest has started")
+    act(page, "Reboot", "restarts on hv1", "was rebooted")
+    act(page, "Resize", "This needs a restart", "was resized", Memory="2G")
     act(page, "Resize", "It fits", "2\xa0GiB\xa0disk. The rest applies at the next start", Disk="2G")
     wait_until(lambda: admin.get("/operations").json()["items"][0]["state"] == "done", seconds=60, what="the resize")
-    act(page, "Migrate", "move to hv2", "Migrate is done", Destination="hv2")
+    act(page, "Migrate", "move to hv2", "The instance has moved", Destination="hv2")
     act(page, "Update", "This changes its tags", "role=web", Tags="role=web")
     act(page, "Fork", "new uuid", "web-fork")
     wait_for_texts(page, ".title .badge", "running")
-    act(page, "Delete", "cannot undo", "Delete is done")
+    act(page, "Delete", "cannot undo", "The instance was deleted")
 
     (left,) = admin.get("/instances").json()["items"]
     assert (left["name"], left["node"], left["memory_mb"]) == ("web", "hv2", 2048)
@@ -92,20 +92,21 @@ def test_rescue_is_shown_until_the_stop(admin: As, page: Page, tmp_path: Path) -
     image.write_bytes(IMAGE_CONTENT)
     admin.post("/images", {"name": "tools", "path": str(image)}).raise_for_status()
     page.visit(f"instances/{create(admin, 'db')}")
-    act(page, "Stop", "60 seconds", "Stop is done")
+    act(page, "Stop", "60 seconds", "The guest has stopped")
 
-    act(page, "Rescue", "charged in the pool default", "Rescue is done", Image="tools")
+    act(page, "Rescue", "charged in the pool default", "from the rescue image", Image="tools")
 
     page.sees("in a rescue with the image tools")
+    page.open_tab("Snapshots")
     assert {"Reboot", "Migrate", "Fork", "Resize", "Take snapshot"} <= set(page.texts("button[aria-disabled=true]"))
-    act(page, "Stop", "60 seconds", "Stop is done")
+    act(page, "Stop", "60 seconds", "The guest has stopped")
     wait_for_texts(page, ".title .badge", "stopped")
 
 
 def test_resize_changes_and_gives_back_custom_resources(admin: As, page: Page) -> None:
     admin.put("/nodes/hv1", {"custom_resources": {"gbit": 10, "licence": 2}}).raise_for_status()
     page.visit(f"instances/{create(admin, 'db', custom_resources={'gbit': 5, 'licence': 1})}")
-    act(page, "Resize", "It fits", "Resize is done", Memory="2G")
+    act(page, "Resize", "It fits", "was resized", Memory="2G")
     page.sees("After next start")
 
     page.activate("Resize")
@@ -122,7 +123,7 @@ def test_resize_changes_and_gives_back_custom_resources(admin: As, page: Page) -
 
 def test_instance_page_shows_the_decision_of_its_present_node(admin: As, page: Page) -> None:
     decision = "[aria-label=Decision]"
-    page.visit(f"instances/{create(admin, 'web', placement={'node': 'hv1'})}")
+    page.visit(f"instances/{create(admin, 'web', placement={'node': 'hv1'})}?tab=placement")
     assert "hv1" in page.texts(f"{decision} .notice")[0]
 
     admin.post("/instances/web/migrate", {"node": "hv2"}).raise_for_status()
@@ -149,30 +150,52 @@ def test_several_instances_are_stopped_rebooted_started_and_deleted(admin: As, p
     page.sees("No instances found")
 
 
-def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: As, page: Page) -> None:
-    def toggle_and_confirm(verb: str, label: str, preview: str) -> None:
-        page.activate(verb)
-        page.toggle(label)
-        page.sees(preview)
-        page.activate(verb)
+def test_several_instances_are_migrated_and_saved(admin: As, page: Page) -> None:
+    admin.post("/nodes/hv2/cordon")
+    for number in range(5):
+        create(admin, f"web-{number}")
+    admin.post("/nodes/hv2/uncordon")
+    create(admin, "web-5", placement={"node": "hv2"})
+    page.visit("instances")
 
+    page.toggle("Select all")
+    act(page, "Migrate", "It is there already", "6 done.", Destination="hv2")
+    assert {instance["node"] for instance in admin.get("/instances").json()["items"]} == {"hv2"}
+    page.toggle("web-1")
+    page.toggle("web-4")
+    act(page, "Snapshot", "copied to the control plane", "2 done.")
+
+    wait_for_texts(page, "tr:has([data-label^=Last] time) [data-label=Name] a", "web-1", "web-4")
+    page.visit("instances?sort=-snapshot")
+    page.wait_for("$$('[data-label^=Last]').map((cell) => cell.innerText.includes('ago')).lastIndexOf(true) === 1")
+
+
+def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: As, page: Page) -> None:
     page.visit("create")
     page.fill("Name", "web")
     page.activate("Waiting, sleep")
     page.choose("Restart", "on-failure")
     page.activate("Create")
     wait_for_texts(page, ".title .badge", "running")
+    page.open_tab("Details")
     page.sees("after a crash or a kernel panic")
     with closing(Database(f"sqlite:///{plane.state / 'fleet.db'}")) as db:  # no watcher looks at simulated guests
         execute(db, "UPDATE instances SET pause_reason = 'io_error'")
     page.sees("usually full")
-    act(page, "Resume", "continues on", "Resume is done")
+    act(page, "Resume", "continues on", "runs again")
 
-    toggle_and_confirm("Reboot", "Cut the power", "loses what it has not saved")
-    page.sees("Reboot is done")
+    page.activate("Reboot")
+    page.toggle("Cut the power")
+    page.sees("loses what it has not saved")
+    page.activate("Reboot")
+    page.sees("was rebooted")
     page.press("Escape")
     assert admin.get("/instances/web/events?message=instance reboot requested").json()["items"][0]["payload"]["force"]
-    toggle_and_confirm("Update", "Restart on failure", "This changes its restart policy")
+    page.activate("Update")
+    page.activate("Shutdown and restart")
+    page.toggle("Restart on failure")
+    page.sees("This changes its restart policy")
+    page.activate("Update")
     wait_until(lambda: admin.get("/instances/web").json()["restart"] == "no", seconds=60, what="the update")
 
 
@@ -190,17 +213,17 @@ def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     take_snapshot(admin, "foreign", "secret")
     page.activate("Sign out")
     page.sign_in("shop", admin.post("/auth/namespaces/shop/keys", {"name": "web"}).json()["key"])
-    page.visit("instances/web")
+    page.visit("instances/web?tab=snapshots")
 
-    act(page, "Take snapshot", "keeps running", "Snapshot is done", Name="first")
+    act(page, "Take snapshot", "keeps running", "The snapshot is ready", Name="first")
     page.activate("Restore")
     page.activate("Stop web")
     page.activate("Stop")
-    page.sees("Stop is done")
+    page.sees("The guest has stopped")
     page.press("Escape")
     page.sees("web loses all that it wrote since")
     page.activate("Replace the disk")
-    page.sees("Restore is done")
+    page.sees("The snapshot was restored")
     page.press("Escape")
 
     page.visit("snapshots")
@@ -263,10 +286,12 @@ def test_create_with_addresses_and_a_schedule_that_an_update_ends(admin: As, pag
     page.activate("Create")
 
     page.sees("every 1d, keeping 3")
+    page.open_tab("Details")
     page.sees("gateway 192.0.2.1")
+    page.open_tab("Summary")
     assert admin.get("/instances/db").json()["networks"] == ["lan"]
     act(page, "Update", "changes its number of snapshots", "every 1d, keeping 5", **{"Snapshots to keep": "5"})
-    act(page, "Update", "changes its snapshot interval", "Events", **{"Snapshot every": "0"})
+    act(page, "Update", "changes its snapshot interval", "Overview", **{"Snapshot every": "0"})
     assert admin.get("/instances/db").json()["snapshot_every_seconds"] == 0
 
 
@@ -375,7 +400,7 @@ def test_timeline_folds_hourly_events_and_pages_without_a_gap(plane: LocalContro
             for _ in range(3):
                 db.unit(lambda conn: events.record(conn, "instance", uuid, "usage", {}))
 
-    page.visit("instances/web")
+    page.visit("instances/web?tab=events")
 
     *story, folded = page.texts(lines)
     assert len(story) == 12
@@ -499,8 +524,7 @@ def test_search_pages_gpus_and_claims(admin: As, page: Page) -> None:
     admin.post("/instances/vm-3/stop")
 
     page.visit("instances")
-    page.activate("Next")
-    wait_for_texts(page, names, "vm-1", "vm-0")
+    wait_for_texts(page, names, *(f"vm-{number}" for number in range(27)))
     page.press("/")
     page.send("Input.insertText", text="m-17")
     wait_for_texts(page, names, "vm-17")
@@ -531,13 +555,14 @@ def test_search_pages_gpus_and_claims(admin: As, page: Page) -> None:
 
 
 def test_updates_and_outages_keep_focus_and_selection(admin: As, page: Page) -> None:
-    uuids = [create(admin, f"web-{number}") for number in range(8)]
-    page.visit("instances")
+    for number in range(8):
+        create(admin, f"web-{number}")
+    page.visit("instances?sort=-created")
     page.tab_to("web-0", "a")
-    page.run("getSelection().selectAllChildren($('tr:last-child .copy'))")
+    page.run("getSelection().selectAllChildren($('tr:last-child [data-label=Namespace]'))")
     view = "[String(getSelection()), document.activeElement.innerText, scrollY, $$('tbody tr').length]"
     before = page.run(view)
-    assert before[:2] == [uuids[0], "web-0"]
+    assert [text.strip() for text in before[:2]] == ["system", "web-0"]
 
     create(admin, "new")
     admin.post("/instances/web-0/stop")

@@ -43,8 +43,9 @@ def test_web_console_sets_ceilings_and_limits(served, admin, namespace, tmp_path
         page.wait_for("!$('dialog')")
 
         uuid = admin.post("/instances", {"namespace": namespace, "cpus": 1, "memory_mb": 64}).json()["uuid"]
-        page.visit(f"instances/{uuid}")
+        page.visit(f"instances/{uuid}?tab=details")
         page.activate("Update")
+        page.activate("Rate limits")
         page.fill("Disk rate", "20")
         page.sees("This changes its disk rate.")
         page.press("Enter")

@@ -95,6 +95,7 @@ def test_node_page_draws_the_cells_on_a_phone(served: Served, admin: As, node: s
 
         assert page.texts(".units .held") == ["2\n10", "3\n11", "0000:3b:00.0 + 0000:3b:00.1"]
         page.activate("system/db")
+        page.open_tab("Details")
         page.sees("nvme at 0000:3b:00.1")
 
 

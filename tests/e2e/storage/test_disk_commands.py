@@ -106,17 +106,18 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.sees("There is room")
         page.activate("Create")
 
+        page.open_tab("Disks")
         page.activate("Grow")
         page.fill("Size", "3G")
         page.sees("It fits.")
         page.activate("Apply")
-        page.sees("The growth is done")
+        page.sees("The disk has grown")
         page.activate("Close")
         assert [(disk.size_gb, disk.snapshot) for disk in client.instances.get("store").data_disks] == [(3, False)]
 
         page.activate("Remove")
         page.activate("Destroy the data")
-        page.sees("The removal is done")
+        page.sees("The disk was removed")
         page.activate("Close")
         page.activate("Add disk")
         page.fill("Name", "logs")
@@ -124,14 +125,14 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.fill("Pool", "bulk")
         page.sees("It fits.")
         page.activate("Add disk")
-        page.sees("The addition is done")
+        page.sees("The disk was added")
         assert [(disk.name, disk.pool) for disk in client.instances.get("store").data_disks] == [("logs", "bulk")]
         page.activate("Close")
         page.activate("Move root disk")
         page.fill("Pool", "bulk")
         page.sees("It fits.")
         page.activate("Move disk")
-        page.sees("The move is done")
+        page.sees("The disk has moved")
         assert client.instances.get("store").pool == "bulk"
 
         page.visit(f"snapshots/{client.snapshots.create('store', name='both').uuid}")
@@ -146,7 +147,7 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.fill("Only these disks", "logs")
         page.sees("different moments")
         page.activate("Replace the disks")
-        page.sees("Restore is done")
+        page.sees("The snapshot was restored")
         client.instances.restore("store", "both", disks=["root"]).wait()
         restores = client.instances.events("store", message="instance restored")
         assert sorted(event.payload["only_disks"] for event in restores) == [["logs"], ["root"]]

@@ -124,9 +124,12 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
     views = page.run("$$('#sections a').map((link) => link.hash.slice(2))")
     assert {"nodes", "storage", "namespaces", "backtests", "audit", "settings", "maintenance"} <= set(views)
 
-    for view in (*views, f"nodes/{node}", "namespaces/system", f"instances/{made['uuid']}"):
+    tabs = ("summary", "load", "disks", "snapshots", "placement", "events", "details")
+    instance_tabs = [f"instances/{made['uuid']}?tab={tab}" for tab in tabs]
+    actions = "main :is(button:not(.pager *, .periods *, .sort, .more-filters), [type=checkbox], .empty[role=status])"
+    for view in (*views, f"nodes/{node}", "namespaces/system", *instance_tabs):
         page.visit(view)
-        assert not page.texts("main :is(button:not(.pager *, .periods *), [type=checkbox], .empty[role=status])"), view
+        assert not page.texts(actions), view
 
-    assert not {"Screen", "Console"} & set(page.texts("main h2"))
+    assert [title.lower() for title in page.texts(".tabs a")] == list(tabs)
     admin.delete(f"/auth/namespaces/system/keys/{name}").raise_for_status()

@@ -49,7 +49,7 @@ def test_create_shows_its_warning_and_the_rules_page_lists_the_break(served, adm
     page.activate("Close")
     page.visit("rules")
 
-    page.sees(f"virtual_machine has_not role={node}")
+    page.sees(f"Never beside an instance tagged role={node}.")
     assert page.fits()
 
 
@@ -82,7 +82,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     page.sees("There is room")
     page.press("Enter")
 
-    page.sees(f"The instance was placed on {node}")
+    page.sees(f"{node} is the only")
     assert page.texts(".chip") == [f"note={MARKUP}"]
     assert page.texts(".title button:not([aria-disabled]), td button") == [
         "Start",

@@ -47,6 +47,7 @@ def test_change_to_secure_boot_asks_for_new_variables(page, client):
     page.visit(f"instances/{box.uuid}")
 
     page.activate("Update")
+    page.activate("Virtual hardware")
     page.choose("Firmware", "secure")
     page.sees("is required for Secure Boot")
     page.toggle("New UEFI variables")
@@ -71,27 +72,33 @@ def test_installation_from_an_iso(page, client, tmp_path):
     page.sees("It fits.")
     assert page.texts("[name=image] option") == ["None is available"]
     page.activate("Create")
+    page.open_tab("Events")
     page.sees("The guest was created")
     box = client.instances.get("box")
     assert (box.cdroms, box.disk_gb) == (["installer"], 20)
     chosen = {"firmware": "uefi", "nic_model": "vmxnet3", "serial": "<b>42", "seed": False, "tablet": True}
     assert box.virtual_hardware.items() >= chosen.items()
+    page.open_tab("Details")
     page.sees("<b>42")
     assert page.fits()
 
     client.instances.stop(box).wait()
+    page.open_tab("Disks")
     page.sees("Start from disc")
     page.activate("Start from disc")
-    confirm(page, "Start", "The start is done", "Change disc,Eject,Insert disc")
+    confirm(page, "Start", "The guest has started", "Change disc,Eject,Insert disc")
 
     page.activate("Insert disc")
     page.choose("Disc", "installer")
-    confirm(page, "Insert", "The insertion is done", "Change disc,Eject,Change disc,Eject")
+    confirm(page, "Insert", "The drive was changed", "Change disc,Eject,Change disc,Eject")
     page.activate("Eject")
-    confirm(page, "Eject", "The ejection is done", "Insert disc,Change disc,Eject")
+    confirm(page, "Eject", "The drive was changed", "Insert disc,Change disc,Eject")
     assert client.instances.get(box).cdroms == ["", "installer"]
 
+    page.open_tab("Details")
+    page.sees("a tablet")
     page.activate("Update")
+    page.activate("Virtual hardware")
     page.choose("Disk bus", "sata")
     page.toggle("Tablet")
     page.sees("This changes its disk bus")
@@ -99,4 +106,5 @@ def test_installation_from_an_iso(page, client, tmp_path):
     page.wait_for("!$('main').textContent.includes('a tablet')")
     assert client.instances.get(box).virtual_hardware["tablet"] is False
     page.activate("Close")
+    page.open_tab("Summary")
     page.sees("disk bus sata, no tablet")

@@ -55,7 +55,7 @@ def test_graphs_leave_gaps_and_give_the_values_of_a_chosen_point(
 ) -> None:
     served.node(new_name("node"))
     uuid = admin.post("/instances", {"name": new_name("web"), "cpus": 1, "memory_mb": 64}).json()["uuid"]
-    page.visit(f"instances/{uuid}")
+    page.visit(f"instances/{uuid}?tab=load")
     page.sees("(sf-worker) does not run")
     points = [
         {"age": 9, "cpu_use": 0.25},
@@ -66,7 +66,7 @@ def test_graphs_leave_gaps_and_give_the_values_of_a_chosen_point(
     ]
     page.run(f"({ANSWER_FOR_THE_NODE})({json.dumps([UNKNOWN | point for point in points])})")
     page.visit("images")
-    page.visit(f"instances/{uuid}")
+    page.visit(f"instances/{uuid}?tab=load")
 
     page.sees("Read 3\u00a0MiB/s")
     assert page.run("$('.plot .line-0').getAttribute('d').replace(/[\\d. ]/g, '')") == "MLMM"
@@ -82,7 +82,7 @@ def test_graphs_leave_gaps_and_give_the_values_of_a_chosen_point(
     page.activate("Last day")
     page.wait_for("$('.plot').ariaValueMax === '0'")
     assert all(label.endswith(":00") for label in page.texts(".time-axis small"))
-    assert page.run("location.hash").endswith("?period=day")
+    assert page.run("location.hash").endswith("?tab=load&period=day")
 
 
 def test_overview_says_whether_a_host_may_die(page: Page) -> None:

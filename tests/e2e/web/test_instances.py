@@ -82,7 +82,7 @@ def test_selection_outlasts_updates_and_filters_and_each_row_gets_its_result(
 
     page.sees("newcomer")
     assert page.run("$$('.select:checked').map((box) => box.ariaLabel)") == ["guarded", "old"]
-    page.fill("Name or uuid", "guard")
+    page.fill("Name, address", "guard")
     page.sees("2 selected, 1 not in this list")
     page.activate("Delete")
     page.sees("It is protected")
@@ -136,7 +136,7 @@ def test_placement_is_one_line_whose_stages_are_read_when_it_opens(
     (uuid,) = reserve(admin, namespace, "web")
     page.visit("images")  # not the view of an earlier test
     page.watch_requests()
-    page.visit(f"instances/{uuid}")
+    page.visit(f"instances/{uuid}?tab=events")
     page.sees("The instance was placed")
     assert len(page.texts("[aria-label=Events] summary")) == 1
     assert not [path for path in page.requests("/decisions/") if path.endswith("/events")]
@@ -171,13 +171,13 @@ def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, 
 
         set_state("running")
         page.sign_in("system", served.admin_key)
-        page.visit(f"instances/{uuid}")
+        page.visit(f"instances/{uuid}?tab=console")
         page.sees("must install the package node-xterm")
         assert page.texts(".serial") == ["booted\nlogin: "]
 
         (served.folder / "xterm").symlink_to(xterm)
         page.visit("images")
-        page.visit(f"instances/{uuid}")
+        page.visit(f"instances/{uuid}?tab=console")
         terminal = WebTerminal(page)
         terminal.type("root ü\r")
         terminal.shows("login: ROOT ü")
@@ -201,6 +201,15 @@ def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, 
         assert len(terminal.lines()) == rows
         assert max(map(len, terminal.lines())) == columns
         assert terminal.run("document.querySelector('.xterm-rows').getBoundingClientRect().right <= innerWidth")
+
+        page.run("$('.tabs a').click()")
+        page.sees("Overview")
+        assert not page.run("$('.terminal').checkVisibility()")
+        page.open_tab("Console")
+        assert port.is_open
+        assert max(map(len, terminal.lines())) == columns
+        terminal.click("Type stty")
+        wait_until(terminal.has_focus, seconds=WAIT_SECONDS, what="the button returns the focus")
 
         set_state("stopped")
         port.has_stopped = True
@@ -229,14 +238,16 @@ def test_page_begins_with_the_login_and_the_list_has_the_load(served, admin, pag
     with closing(Database(served.database_url)) as db:
         fleet_setup.execute(db, "UPDATE instances SET state = 'running' WHERE uuid = :uuid", uuid=uuid)
         report = "UPDATE node_metrics SET guest_loads = :loads, guest_loads_at = sample_at"
-        fleet_setup.execute(db, report, loads=loads.pack({uuid: [0.5]}))
+        fleet_setup.execute(db, report, loads=loads.pack({uuid: [0.5, 0, 48]}))
 
+    page.resize(1366)
     page.visit("instances")
-    page.sees("25 %")
+    page.sees("25 % of 2 vCPUs")
+    page.resize(390)
+    page.sees("48 of 64 MiB")
     page.visit(f"instances/{uuid}")
     page.sees("fleet knows of no login")
-    assert page.texts("main h2")[:2] == ["Screen", "Console"]
-    assert page.run("$('[aria-label=Screen]').getBoundingClientRect().top < innerHeight")
+    page.sees("48 of 64 MiB")
 
     def login(**fields: Any) -> str:
         instance = admin.get(f"/instances/{uuid}").json() | {"ssh_keys": ["a key"]} | fields

@@ -106,7 +106,7 @@ def test_each_refusal_has_its_words(served: Served, admin: As, page: Page, new_n
 
     simulated = guest_on_new_node()
     page.sign_in("system", served.admin_key)
-    page.visit(f"instances/{simulated}")
+    page.visit(f"instances/{simulated}?tab=console")
     page.activate("Open screen")
     page.sees("this control host lacks noVNC")
 
@@ -116,7 +116,7 @@ def test_each_refusal_has_its_words(served: Served, admin: As, page: Page, new_n
 
     on_old_worker = guest_on_new_node(worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach"]})
     set_state(on_old_worker, "stopped")
-    page.visit(f"instances/{on_old_worker}")
+    page.visit(f"instances/{on_old_worker}?tab=console")
     page.activate("Open screen")
     page.sees("Waiting to connect: the guest is stopped")
     assert Frame(page, "/screen/").run("origin") == "null"

@@ -123,6 +123,12 @@ class Page:
         assert self.fits()
         self.press("Enter")
 
+    def open_tab(self, title: str) -> None:
+        self.tab_to(title, ".tabs a")
+        self.press("Enter")
+        self.wait_for(f"$('.tabs [aria-current]').innerText === {json.dumps(title)}")
+        self.sees("")
+
     def toggle(self, label: str) -> None:
         self.tab_to(label, "[type=checkbox]")
         self.press(" ")

@@ -38,7 +38,7 @@ class WebScreen:
     def __init__(self, page: Page, instance: str, font: dict[bytes, str]) -> None:
         self.page = page
         self._font = font
-        page.visit(f"instances/{instance}")
+        page.visit(f"instances/{instance}?tab=console")
         page.activate("Open screen")
         page.sees(LIVE)
         self.frame = Frame(page, "/screen/")

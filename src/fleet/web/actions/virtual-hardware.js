@@ -108,8 +108,11 @@ function valueInWords([name, value]) {
   return value ? `${nounOf(name)} ${value}` : `no ${nounOf(name)}`;
 }
 
+export const pendingHardware = ({ pending_hardware: pending = {} }) =>
+  Object.entries(pending).map(valueInWords).join(", ");
+
 /** The lines of an instance's page. They name only what differs from the guest of a cloud image. */
-export function hardwareLines({ virtual_hardware: hardware, pending_hardware: pending = {} }) {
+export function hardwareLines({ virtual_hardware: hardware }) {
   if (!hardware) return {};
   const unless = (name, usual) => hardware[name] !== usual && hardware[name];
   return {
@@ -122,6 +125,5 @@ export function hardwareLines({ virtual_hardware: hardware, pending_hardware: pe
     "Serial number": hardware.serial,
     Pointer: hardware.tablet && "a tablet",
     "Cloud-init seed": hardware.seed === false && "none",
-    "Waits for its next start": Object.entries(pending).map(valueInWords).join(", "),
   };
 }

@@ -40,12 +40,12 @@ function loginLines(instance) {
   return [el("p", copyable(`ssh ${port}root@${endpoint.address}`)), el("small", reachNote(endpoint))];
 }
 
-export function accessCard(instance) {
+export function accessCard(instance, consoleLink) {
   const part = (title, ...content) => el("div", { key: title, "data-part": title }, el("small", title), content);
   return el(
     "div.card.access",
     part("Address", addressLines(instance)),
-    part("Log in", loginLines(instance)),
+    part("Log in", loginLines(instance), consoleLink && el("div", el("small", consoleLink))),
     part(
       "Size",
       el("p", size({ ...instance, ...instance.pending_resize?.current })),

@@ -53,6 +53,9 @@ export const unusedFold = (summary, content) => el("details.unused", el("summary
 export const unusedResources = (selector, parts) =>
   parts.length > 0 && unusedFold(`${counted(parts.length, "resource")} that no guest uses`, el(selector, parts));
 
+export const jsonFold = (value) =>
+  el("details", el("summary.soft", "Show as JSON"), el("pre.json", JSON.stringify(value, null, 2)));
+
 /** A description list. Entries without content are left out. */
 export function facts(entries) {
   const given = Object.entries(entries).filter(([, value]) => nodesOf(value).length);

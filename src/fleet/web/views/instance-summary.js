@@ -1,0 +1,72 @@
+// What an owner asks first about an instance. It fits one screen.
+
+import { notesButton } from "../actions/update.js";
+import { pendingHardware } from "../actions/virtual-hardware.js";
+import { el } from "../lib/dom.js";
+import { amount, size } from "../lib/format.js";
+import { TIME } from "../lib/types.js";
+import { accessCard } from "../ui/access.js";
+import { placementSentence } from "../ui/decision.js";
+import { cpuUse, lastSnapshot, memoryUse } from "../ui/guest-figures.js";
+import { operationTable } from "../ui/operation.js";
+import { tabLink } from "../ui/tabs.js";
+import { facts, link, namespaceLink, section, when } from "../ui/widgets.js";
+import { tagLinks } from "./instances.js";
+
+const POLICIES = {
+  namespace_policy: "the namespace's policy",
+  cluster_policy: "the cluster's policy",
+  no_policy: "none",
+};
+
+function schedule({ snapshot_every_seconds: seconds, snapshot_keep: keep, snapshot_policy: use, saved }) {
+  if (seconds > 0) return `every ${TIME.show(seconds)}, keeping ${keep}`;
+  return use === "off" ? "left out of the policy" : POLICIES[saved?.cover];
+}
+
+function disks({ external, disk_gb: rootGb, data_disks: dataDisks }) {
+  const all = [{ name: "root", size_gb: rootGb }, ...dataDisks].filter((disk) => disk.size_gb > 0);
+  return !external && all.map((disk) => `${disk.name}\u00a0${amount(disk.size_gb, "disk_gb")}`).join(", ");
+}
+
+const overview = (instance) =>
+  facts({
+    "CPU use": instance.use && el("div.use", cpuUse(instance)),
+    "Memory use": instance.use && el("div.use", memoryUse(instance)),
+    "After next start": [
+      instance.pending_resize && el("p", size({ ...instance, ...instance.pending_resize.target })),
+      pendingHardware(instance),
+    ],
+    Disks: disks(instance),
+    "Last snapshot": lastSnapshot(instance),
+    "Snapshot schedule": schedule(instance),
+    Image: instance.image && link(instance.image, `images/${encodeURIComponent(instance.image)}`),
+    "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
+    Networks: instance.networks.join(", "),
+    Tags: tagLinks(instance),
+    Namespace: namespaceLink(instance.namespace),
+    Created: when(instance.created_at),
+  });
+
+function notes(instance) {
+  if (instance.notes === undefined) return null; // compat(0.4.0): its API has none
+  const text = instance.notes ? el("p.notes-text", { tabindex: 0 }, instance.notes) : el("p.soft", "No notes.");
+  return section("Notes", el("div.card", text), notesButton(instance));
+}
+
+/** `instance` has the figures of `guest-figures.js`. `operations` are its newest. */
+export function instanceSummary(instance, operations, { hasConsole }) {
+  const notable = operations.filter(({ state, finished_at: at }, index) => !at || (index === 0 && state === "failed"));
+  const consoleLink = hasConsole && tabLink("Screen and serial console", "Console");
+  const placement = el("div.card", placementSentence(instance));
+  return el(
+    "div.summary",
+    !instance.external && instance.state !== "deleted" && accessCard(instance, consoleLink),
+    notable.length > 0 && section("Operations", operationTable(notable)),
+    el(
+      "div.columns",
+      section("Overview", el("div.card", overview(instance))),
+      el("div", notes(instance), section("Decision", placement, tabLink("Show why", "Placement"))),
+    ),
+  );
+}
