@@ -33,7 +33,7 @@ def guest_on_prod(served: Served, admin: As, state: str) -> str:
 
 def open_dialog(page: Page, uuid: str) -> None:
     page.visit(f"instances/{uuid}")
-    page.activate("Details")
+    page.open_tab("Details")
     page.activate("Change networks")
     page.sees("Nothing has changed yet")
 

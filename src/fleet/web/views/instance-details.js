@@ -1,5 +1,6 @@
 // All that fleet knows of an instance, for its tab Details.
 
+import { networksButton } from "../actions/interfaces.js";
 import { rateLines } from "../actions/rates.js";
 import { hardwareLines } from "../actions/virtual-hardware.js";
 import { settingsOf } from "../lib/addresses.js";
@@ -60,6 +61,6 @@ function network(instance) {
 
 export const instanceDetails = (instance) => [
   section("Machine", el("div.card.two-columns", machine(instance))),
-  section("Network", el("div.card.two-columns", network(instance))),
+  section("Network", el("div.card.two-columns", network(instance)), networksButton(instance)),
   el("section", jsonFold(instance)),
 ];
