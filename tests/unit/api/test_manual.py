@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
+from hatchling.builders.wheel import WheelBuilder
 from starlette.testclient import TestClient
 
 from fleet.api import manual
@@ -25,6 +26,14 @@ def test_index_needs_no_login_and_may_run_no_script(client: TestClient) -> None:
     assert "<table>" in index.text
     assert index.headers["content-security-policy"].startswith("default-src 'none';")
     assert "script-src" not in index.headers["content-security-policy"]
+
+
+def test_wheel_holds_the_manual() -> None:
+    builder = WheelBuilder(str(manual.IN_CHECKOUT.parent))
+
+    packed = {file.distribution_path for file in builder.recurse_included_files()}
+
+    assert {f"fleet/{manual.IN_WHEEL.name}/{name}" for name in manual.files()} <= packed
 
 
 def test_pictures_are_served(client: TestClient) -> None:
