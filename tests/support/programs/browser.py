@@ -29,9 +29,9 @@ class Page:
         self.browser, self.unread = browser, b""
         self.errors: list[Any] = []  # uncaught exceptions and violations of the CSP
         self.session: dict[str, str] = {}
-        self.open_tab("about:blank")
+        self.open_browser_tab("about:blank")
 
-    def open_tab(self, url: str) -> None:
+    def open_browser_tab(self, url: str) -> None:
         """Continue in a new tab. To return to another one, restore its `session`."""
         self.session = {}
         target = self.send("Target.createTarget", url="about:blank")

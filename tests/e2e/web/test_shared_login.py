@@ -28,7 +28,7 @@ def test_new_tab_shares_the_token_and_signs_all_out(served: Served, page: Page) 
     token = page.run(TOKEN)
     first = page.session
 
-    page.open_tab(f"{served.url}/#/nodes")
+    page.open_browser_tab(f"{served.url}/#/nodes")
 
     page.sees("Name, label, region or state")
     assert page.run(TOKEN) == token
@@ -49,7 +49,7 @@ def test_new_tab_shares_the_token_and_signs_all_out(served: Served, page: Page) 
 def test_waiting_tab_follows_a_sign_in(served: Served, admin: As, page: Page, new_name: Names) -> None:
     page.sees("Sign in to fleet")
     first = page.session
-    page.open_tab(served.url)
+    page.open_browser_tab(served.url)
 
     namespace = sign_in_to_new_namespace(admin, page, new_name)
 
@@ -61,7 +61,7 @@ def test_waiting_tab_follows_a_sign_in(served: Served, admin: As, page: Page, ne
 def test_tab_that_missed_the_sign_out_forgets_its_token(served: Served, page: Page) -> None:
     page.sign_in("system", served.admin_key)
     first = page.session
-    page.open_tab(served.url)
+    page.open_browser_tab(served.url)
     page.sees("Sign out")
     absent = page.session
     page.send("Page.navigate", url=f"{served.url}/manual/")
@@ -81,7 +81,7 @@ def test_login_ends_with_its_last_tab(served: Served, page: Page) -> None:
     page.sign_in("system", served.admin_key)
     page.send("Page.navigate", url="about:blank")
 
-    page.open_tab(served.url)
+    page.open_browser_tab(served.url)
 
     page.sees("Sign in to fleet")
 
