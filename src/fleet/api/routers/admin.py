@@ -259,10 +259,6 @@ class ConfigGroupAnswer(ResponseModel):
     keys: list[str]
 
 
-class ConfigPage(Page[ConfigAnswer]):
-    groups: list[ConfigGroupAnswer] = Field(description="the keys by subject")
-
-
 class ConfigBody(StrictModel):
     """A configuration value. Numbers and booleans are converted to text."""
 
@@ -345,10 +341,16 @@ def verify_ledger(ctx: ContextDep, caller: AdminDep) -> Response:
 
 @router.get("/config", operation_id="config_list")
 @reads_only
-def list_config(ctx: ContextDep, caller: AdminDep) -> ConfigPage:
+def list_config(ctx: ContextDep, caller: AdminDep) -> Page[ConfigAnswer]:
     """List the cluster-wide keys."""
-    items = [ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)]
-    return ConfigPage(items=items, next_cursor=None, groups=[ConfigGroupAnswer.of(group) for group in CLUSTER_GROUPS])
+    return Page(items=[ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)], next_cursor=None)
+
+
+@router.get("/config-groups", operation_id="config_group_list")
+@reads_only
+def list_config_groups(caller: AdminDep) -> Page[ConfigGroupAnswer]:
+    """List the subjects of the cluster-wide keys."""
+    return Page(items=[ConfigGroupAnswer.of(group) for group in CLUSTER_GROUPS], next_cursor=None)
 
 
 @router.get("/config/{key}", operation_id="config_show")
