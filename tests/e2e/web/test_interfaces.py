@@ -53,6 +53,8 @@ def test_tenant_joins_a_network_and_keeps_its_address(served: Served, admin: As,
     kept, joined = admin.get(f"/instances/{uuid}").json()["interfaces"]
     assert kept == before
     assert joined["network"] == "trunk-21"
+    page.wait_for("$('main').innerText.includes('prod, backup')")
+    assert "trunk" not in page.texts("main")[0]
 
 
 def test_admin_names_an_address(served: Served, admin: As, page: Page) -> None:

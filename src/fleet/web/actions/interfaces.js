@@ -1,23 +1,16 @@
 // Changes the networks of an instance, and for the admin its addresses and filters.
 
 import { FIXED_ADDRESSES, withFixedNetworks } from "../lib/addresses.js";
-import { get, may, request, session } from "../lib/api.js";
+import { may, request, session } from "../lib/api.js";
 import { changedKeys, differs, unlessEmpty } from "../lib/changes.js";
 import { el } from "../lib/dom.js";
+import { networkNamer } from "../lib/network-names.js";
 import { FLAG, NAMES } from "../lib/types.js";
 import { ifWarned, openAction } from "../ui/dialog.js";
 import { networkChoice } from "../ui/network-choice.js";
 import { button, notice, warningsOf } from "../ui/widgets.js";
 
-const NETWORKS_READ = 1000;
 const NAME_LIST = { ...NAMES, wide: true };
-
-/** An instance has the names of node networks, but users know them by the names of their cluster networks. */
-async function namer() {
-  const { items } = await get("/networks", { limit: NETWORKS_READ }).catch(() => ({ items: [] }));
-  const names = new Map(items.map((network) => [network.node_network, network.name]));
-  return (nodeNetwork) => names.get(nodeNetwork) ?? nodeNetwork;
-}
 
 /** The instance's values, as the form reads them back. */
 function presentValues(instance, nameOf) {
@@ -101,6 +94,6 @@ function changeNetworks(instance, nameOf) {
 export function networksButton(instance) {
   const isManaged = !instance.external && instance.origin !== "adopted";
   const exists = !["deleting", "deleted"].includes(instance.state);
-  const open = async () => openAction(changeNetworks(instance, await namer()));
+  const open = async () => openAction(changeNetworks(instance, await networkNamer()));
   return isManaged && exists && may("PATCH /instances/{uuid}") && button("Change networks", open);
 }

@@ -11,12 +11,12 @@ import { copyable, facts, jsonFold, namespaceLink, nodeLink, section, when } fro
 
 const lines = (texts) => texts.map((text) => el("p", copyable(text)));
 
-function fixedAddresses([network, fixed]) {
+function fixedAddresses(network, fixed) {
   const settings = settingsOf(fixed).map(([key, value]) => el("p", `${key} `, copyable(value)));
   return [el("p", el("b", network)), settings];
 }
 
-const networkInterface = ({ network, addresses, floating, filtered, gateways, dns }) => [
+const networkInterface = (network, { addresses, floating, filtered, gateways, dns }) => [
   el("p", el("b", network), filtered ? ", filtered" : ", unfiltered"),
   addresses.map((address) => el("p", copyable(address))),
   floating.map((address) => el("p", "floating ", copyable(address))),
@@ -47,20 +47,20 @@ const machine = (instance) =>
     Created: when(instance.created_at),
   });
 
-function network(instance) {
+function network(instance, nameOf) {
   const list = facts({
-    Networks: instance.networks.join(", "),
+    Networks: instance.networks.map(nameOf).join(", "),
     "Reported addresses": lines(instance.addresses),
     "MAC addresses": lines(instance.mac_addresses),
-    Interfaces: (instance.interfaces ?? []).map(networkInterface),
-    "Fixed addresses": Object.entries(instance.fixed_addresses).map(fixedAddresses),
+    Interfaces: (instance.interfaces ?? []).map((one) => networkInterface(nameOf(one.network), one)),
+    "Fixed addresses": Object.entries(instance.fixed_addresses).map(([name, one]) => fixedAddresses(nameOf(name), one)),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
   });
   return list.hasChildNodes() ? list : el("p.soft", "No network is named, and its node has reported none.");
 }
 
-export const instanceDetails = (instance) => [
+export const instanceDetails = (instance, nameOfNetwork) => [
   section("Machine", el("div.card.two-columns", machine(instance))),
-  section("Network", el("div.card.two-columns", network(instance)), networksButton(instance)),
+  section("Network", el("div.card.two-columns", network(instance, nameOfNetwork)), networksButton(instance)),
   el("section", jsonFold(instance)),
 ];

@@ -29,7 +29,7 @@ function disks({ external, disk_gb: rootGb, data_disks: dataDisks }) {
   return !external && all.map((disk) => `${disk.name}\u00a0${amount(disk.size_gb, "disk_gb")}`).join(", ");
 }
 
-const overview = (instance) =>
+const overview = (instance, nameOfNetwork) =>
   facts({
     "CPU use": instance.use && el("div.use", cpuUse(instance)),
     "Memory use": instance.use && el("div.use", memoryUse(instance)),
@@ -42,7 +42,7 @@ const overview = (instance) =>
     "Snapshot schedule": schedule(instance),
     Image: instance.image && link(instance.image, `images/${encodeURIComponent(instance.image)}`),
     "Created from": instance.snapshot && link("a snapshot", `snapshots/${instance.snapshot}`),
-    Networks: instance.networks.join(", "),
+    Networks: instance.networks.map(nameOfNetwork).join(", "),
     Tags: tagLinks(instance),
     Namespace: namespaceLink(instance.namespace),
     Created: when(instance.created_at),
@@ -55,7 +55,7 @@ function notes(instance) {
 }
 
 /** `instance` has the figures of `guest-figures.js`. `operations` are its newest. */
-export function instanceSummary(instance, operations, { hasConsole }) {
+export function instanceSummary(instance, operations, { hasConsole, nameOfNetwork }) {
   const notable = operations.filter(({ state, finished_at: at }, index) => !at || (index === 0 && state === "failed"));
   const consoleLink = hasConsole && tabLink("Screen and serial console", "Console");
   const placement = el("div.card", placementSentence(instance));
@@ -65,7 +65,7 @@ export function instanceSummary(instance, operations, { hasConsole }) {
     notable.length > 0 && section("Operations", operationTable(notable)),
     el(
       "div.columns",
-      section("Overview", el("div.card", overview(instance))),
+      section("Overview", el("div.card", overview(instance, nameOfNetwork))),
       el("div", notes(instance), section("Decision", placement, tabLink("Show why", "Placement"))),
     ),
   );

@@ -6,6 +6,7 @@ import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { networkNamer } from "../lib/network-names.js";
 import { inPlainWords } from "../sentences/decisions.js";
 import { constraintSentences } from "../sentences/rules.js";
 import { placementCard } from "../ui/decision.js";
@@ -41,12 +42,12 @@ function rules(instance) {
 }
 
 /** Return a function that draws it for each tab that this instance has. */
-function tabsOf(instance, operations, withFigures) {
+function tabsOf(instance, operations, { withFigures, nameOfNetwork }) {
   const { uuid, node, state, external, origin } = instance;
   const hasGuest = !external && state !== "deleted";
   const hasConsole = hasGuest && node && may("GET /instances/{uuid}/console");
   const tabs = {
-    Summary: () => instanceSummary(withFigures(instance), operations, { hasConsole }),
+    Summary: () => instanceSummary(withFigures(instance), operations, { hasConsole, nameOfNetwork }),
     Console: hasConsole && (() => [screenSection(uuid), section("Serial console", serialConsole(uuid))]),
     Load: hasGuest && node && (() => instanceLoad(instance)),
     Disks: hasGuest && origin !== "adopted" && (() => [instanceDisks(instance), instanceDrives(instance)]),
@@ -59,7 +60,7 @@ function tabsOf(instance, operations, withFigures) {
       operations.length > 0 && section("Operations", operationTable(operations), linkToAll("operations", instance)),
       section("Events", eventList(`/instances/${uuid}`, { stages: "false" })),
     ],
-    Details: () => instanceDetails(instance),
+    Details: () => instanceDetails(instance, nameOfNetwork),
   };
   return Object.fromEntries(Object.entries(tabs).filter(([, draw]) => draw));
 }
@@ -81,10 +82,12 @@ export function instanceView(id) {
   const withUse = useReader();
   const withSnapshots = snapshotReader();
   const withFigures = (instance) => withSnapshots(withUse([instance]))[0];
+  const namer = networkNamer();
   return live(async () => {
-    const [instance, operations] = await Promise.all([
+    const [instance, operations, nameOfNetwork] = await Promise.all([
       get(`/instances/${id}`),
       get("/operations", { instance: id, limit: OPERATIONS_SHOWN }),
+      namer,
     ]);
     id = instance.uuid; // The address may hold a name, which another instance can take later.
     const badges = [
@@ -92,7 +95,7 @@ export function instanceView(id) {
       instance.external && badge("external"),
       instance.protected && badge("protected"),
     ];
-    const tabs = tabsOf(instance, operations.items, withFigures);
+    const tabs = tabsOf(instance, operations.items, { withFigures, nameOfNetwork });
     return [
       pageHeader(instance.name, badges, instanceActions(instance)),
       stateNotice(instance),

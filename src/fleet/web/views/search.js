@@ -51,7 +51,7 @@ function hitLink({ name, addresses, state, note, path }, text) {
   return el("a.row", { key: path, href: href(path) }, el("b", name), badge(state), el("small.end", details));
 }
 
-/** An exact match comes first, so that Enter opens it: 192.0.2.1 is also a part of 192.0.2.10. */
+/** An exact match comes first, so that Enter opens it: web-1 is also a part of web-10. */
 async function results(text) {
   const [instances, nodes] = await Promise.all([instanceHits(text), nodeHits(text)]);
   const isExact = ({ name, addresses }) => [name, ...addresses].some((one) => one.toLowerCase() === text.toLowerCase());
