@@ -91,6 +91,7 @@ def test_grub_is_read_and_typed_on_while_it_migrates(host_packages: Path, hosts_
         page.send("Input.dispatchKeyEvent", type="keyDown", key="]", code="BracketRight", modifiers=2)  # with Ctrl
         page.wait_for("document.activeElement.matches('.screen button')")
         page.activate("Close screen")
+        page.open_tab("Events")
         page.sees("The screen was closed")
 
 
