@@ -33,7 +33,7 @@ def staged(tmp_path, monkeypatch):
         root.saved_variables.return_value = None
         storage = Mock(volumes=lambda uuid, pool: root)
         link = Mock(call=lambda call, *arguments, **options: call(None), find=lambda connection, uuid: None)
-        tpm = GuestTpm(link, storage, Mock(read=lambda uuid: None))
+        tpm = GuestTpm(link, storage, Mock(read=lambda uuid: None, read_note=lambda uuid: b""))
         disk = Mock(pool=DEFAULT_POOL)
         disk.name = ROOT
         attempts = []
