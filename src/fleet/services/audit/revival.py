@@ -9,6 +9,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final
 
+from fleet.ledger import takeovers
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
@@ -21,6 +22,7 @@ from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.model.disk_actions import DiskAction
 from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Busy, Conflict, DatabaseUnavailable, FleetError, WorkerUnavailable
 from fleet.model.identity import first_uuid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
@@ -203,7 +205,8 @@ def _require_gone(db: Database, instance: InstanceView, census: Census) -> None:
     identity = first_uuid(instance.uuid, instance.request)
     for node, domains in census.domains.items():
         for other in domains.values():
-            if first_uuid(other.uuid, other.request) == identity and other.uuid != instance.uuid:
+            is_twin = first_uuid(other.uuid, other.request) == identity and other.uuid != instance.uuid
+            if is_twin and not _is_replaced_original(db, instance, other):
                 problem = f"node {node} has the same machine as instance {other.uuid}, and it must not run twice"
                 raise Conflict(f"{problem}; run `fleet ctl rebuild-ledger`, and delete the older of the two")
         if census.domain_on(node, instance.uuid) is None:
@@ -219,6 +222,13 @@ def _require_gone(db: Database, instance: InstanceView, census: Census) -> None:
     objection = second_copies.objection_to_boot(db, instance, starts=has_run_last(instance))
     if objection is not None:
         raise Conflict(objection.reason) if objection.is_final else Busy(objection.reason)
+
+
+def _is_replaced_original(db: Database, instance: InstanceView, twin: Domain) -> bool:
+    """An adopted guest stays beside its successor. Once the ledger knows that it runs, the gate of boots objects."""
+    if not twin.adopted:
+        return False
+    return twin.state is DomainState.SHUT_OFF or takeovers.why_held_off(db, instance) is not None
 
 
 def _way_to_disks(db: Database, instance: InstanceView, lost: list[str]) -> str:

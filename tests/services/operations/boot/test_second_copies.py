@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Takeover
+from fleet.ledger.records.access import namespaces
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
@@ -32,6 +33,7 @@ class Pair:
         self.site = site
         domain = replace(foreign("mail"), state=DomainState.SHUT_OFF, stopped_by=StopCause.GUEST)
         self.original = put(site, "n2", domain).uuid
+        namespaces.ensure(site.db, NAMESPACE)
         adopt(site.context, "n2", "mail", namespace=NAMESPACE)
         takeover = Takeover(uuid=self.original, last_start=takeovers.last_start(site.db, self.original))
         request = InstanceRequest(name="mail", cpus=1, memory_mb=64, disk_gb=1)
@@ -103,6 +105,19 @@ def test_revival_does_not_boot_the_successor(site, pair, is_queued):
 
     assert pair.running() == [pair.original]
     assert REMEDY in (follow(site.db, revival) if is_queued else revival).note
+
+
+@pytest.mark.parametrize("original_runs_unseen", [False, True])
+def test_successor_is_revived_beside_its_original_only_while_that_is_off(site, pair, original_runs_unseen):
+    taken(site, pair.successor)
+    site.driver("n1").delete(pair.successor)
+    if original_runs_unseen:
+        site.driver("n2").start(pair.original)
+
+    revive_guests(site.context, Order())
+    site.work()
+
+    assert pair.running() == [pair.original if original_runs_unseen else pair.successor]
 
 
 def test_boot_of_its_host_leaves_the_successor_off(site, pair):
