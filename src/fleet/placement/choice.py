@@ -73,7 +73,8 @@ def choose(
             passed_over[WalkOutcome.NO_WORKER] = ranked[~served]
             ranked = ranked[served]
             over = over[served]
-    if request.reason is Reason.CREATE and request.image_needs and not request.external and node_index.offers:
+    has_system = request.image_needs or request.stopped  # an import is explained before its disks are uploaded
+    if request.reason is Reason.CREATE and has_system and not request.external and node_index.offers:
         simulated = node_index.simulated[ranked]  # they would not boot the image
         if simulated.any() and not simulated.all():
             passed_over[WalkOutcome.SIMULATED] = ranked[simulated]

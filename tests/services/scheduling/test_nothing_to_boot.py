@@ -1,6 +1,7 @@
 """A create warns if it has no image on a real node, or lands on a simulated node of the trial."""
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.features import Feature
 from fleet.model.request import InstanceRequest
 from fleet.model.trial_node import NO_REAL_GUEST, TRIAL_LABELS
 from fleet.services.explaining.explain import explain
@@ -41,3 +42,16 @@ def test_create_and_its_dry_run_warn_of_a_simulated_node_of_the_trial(db):
         body = {"cpus": 1, "memory_mb": 64, **fields}
         assert set(created(ctx, body).warnings) == expected
         assert set(explain(ctx, NAMESPACE, InstanceRequest.model_validate(body)).warnings) == expected
+
+
+def test_dry_run_of_an_import_passes_over_a_simulated_node(db):
+    for name in ("real", "simulated"):
+        node(db, context(db), name)
+    node_registry.report_worker(db, "real", {"version": "libvirt 9.0", "networks": ["lan"], "features": list(Feature)})
+    node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS})
+    ctx = process(db)
+    created(ctx, {"cpus": 8, "memory_mb": 4096, **on("real")})
+    body = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "virtual_hardware": {"drives": True}}
+
+    assert explain(ctx, NAMESPACE, InstanceRequest.model_validate(body)).warnings == (NO_REAL_GUEST,)
+    assert explain(ctx, NAMESPACE, InstanceRequest.model_validate(body | {"stopped": True})).warnings == ()
