@@ -14,7 +14,7 @@ from fleet.model.features import Feature
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
-from fleet.services.operations.changes.update import SEALED_SECRETS
+from fleet.services.operations.changes.update import OTHER_LOADER, SEALED_SECRETS
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.node import guests
@@ -110,6 +110,15 @@ def test_variables_of_a_snapshot_are_never_reset(site):
     site.work()
     again = recreate(site.context, snapshot, is_admin=True).created
     assert (site.instance(again.uuid).virtual_hardware.firmware, reset_id(site, again.uuid)) == ("uefi", None)
+
+
+@pytest.mark.parametrize(("hardware", "is_warned"), [({}, True), ({"firmware": "bios"}, True), (UEFI, False)])
+def test_change_from_bios_warns_of_the_loader(site, hardware, is_warned):
+    (uuid,) = site.fill(1, virtual_hardware=hardware)
+
+    warnings = update(site.context, uuid, virtual_hardware=SECURE, reset_variables=True).warnings
+
+    assert (OTHER_LOADER.format("bios") in warnings) is is_warned
 
 
 def test_reset_is_refused_for_bios_and_for_a_protected_guest(site):

@@ -14,6 +14,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.features import Feature
+from fleet.model.guest_devices import GuestFirmware
 from fleet.model.inheritance import outside_warnings
 from fleet.model.interfaces import held_addresses
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
@@ -48,6 +49,7 @@ SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks 
 NEXT_START: Final = "the guest gets these settings at its next start or reboot"
 NEXT_COLD_START: Final = "the devices of the guest change when it is next stopped and started"
 SEALED_SECRETS: Final = "new UEFI variables can lock what its TPM has sealed, so keep its disk's recovery key ready"
+OTHER_LOADER: Final = "its disk needs a loader for the new firmware; if it does not boot, go back with --firmware {}"
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -113,8 +115,7 @@ def update_instance(
         warnings += outside_warnings(wanted.fixed_addresses, ctx.configuration().networks)
     if not HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
         warnings.append(NEXT_COLD_START)
-    if wanted.reset_variables and result.after.virtual_hardware.tpm:
-        warnings.append(SEALED_SECRETS)
+    warnings += _firmware_warnings(result, wanted)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
@@ -154,6 +155,18 @@ def _require_own_domain(instance: InstanceView) -> None:
     require_machine(instance)
     if instance.origin is Origin.ADOPTED:
         raise Conflict("fleet adds no devices to an adopted guest; add them to its definition with `virsh edit`")
+
+
+def _firmware_warnings(result: UpdateResult, wanted: InstanceUpdate) -> list[str]:
+    warnings = []
+    has_uefi = Feature.UEFI in result.before.guest.get("features", ())
+    old_firmware = result.before.virtual_hardware.firmware or (GuestFirmware.UEFI if has_uefi else GuestFirmware.BIOS)
+    new_firmware = result.after.virtual_hardware.firmware
+    if new_firmware and new_firmware.of_disk is not old_firmware.of_disk:
+        warnings.append(OTHER_LOADER.format(old_firmware.value))
+    if wanted.reset_variables and result.after.virtual_hardware.tpm:
+        warnings.append(SEALED_SECRETS)
+    return warnings
 
 
 def _network_warnings(result: UpdateResult) -> list[str]:
