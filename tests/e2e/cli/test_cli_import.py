@@ -99,6 +99,7 @@ def importer(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 def test_dry_run_shows_the_instance_and_changes_nothing(importer: Importer) -> None:
     unmapped = importer.run("db", "db.ova", "--dry-run", "--exit-code", status=1)
     assert "--map 'VM Network=NETWORK'" in unmapped
+    assert "drop the card" not in unmapped  # it is the only card
     assert "its bus scsi, for sata" in unmapped
 
     preview = json.loads(importer.run(*OVA, "--memory", "128M", "--dry-run", "--exit-code", "--json"))
@@ -137,6 +138,26 @@ def test_what_the_cluster_refuses_comes_before_the_conversion(importer: Importer
         "big", "db.ova", "--map", "VM Network=lan,mac=02:00:00:00:00:01", "--memory", "1T", status=1
     )
     assert "nothing was uploaded" in too_large
+
+
+def test_invalid_name_is_refused_as_the_name(importer: Importer) -> None:
+    refusal = importer.run("Café wiki", *OVA[1:], status=1)
+
+    assert "fleet: name: must be" in refusal
+
+
+def test_raw_disks_that_are_swapped_or_short_are_refused(importer: Importer) -> None:
+    disks = "scsi0: tank:vm-100-disk-0,size=1M\nscsi1: tank:vm-100-disk-1,size=2M\n"
+    Path("100.conf").write_text(f"memory: 64\nnet0: virtio={MAC},bridge=vmbr0\n{disks}")
+    files = ("--disk-file", "scsi0=data.raw", "--disk-file", "scsi1=root.raw")
+    Path("data.raw").write_bytes(b"data" * (MIB // 4))
+
+    preview = json.loads(importer.run("db", "100.conf", "--map", "vmbr0=lan", *files, "--dry-run", "--json"))
+
+    no_boot_sector, too_short = preview["problems"]
+    assert "data.raw has no boot sector" in no_boot_sector
+    assert f"root.raw has {MIB} bytes, but is described with {2 * MIB}" in too_short
+    assert preview["disks"]["root"]["source"] == "data.raw"
 
 
 def test_tenant_gets_a_new_mac_address(importer: Importer) -> None:
@@ -180,9 +201,10 @@ def test_interrupted_import_leaves_nothing(importer: Importer, number: signal.Si
         process.send_signal(number)
         cluster.wait(lambda: importer.api.instances.list()[0].state == "deleting", "the command deletes the instance")
         cluster.release(ON_THE_NODE)
-        process.communicate(timeout=WAIT_SECONDS_MAX)
+        _, messages = process.communicate(timeout=WAIT_SECONDS_MAX)
 
     assert (process.returncode, importer.api.instances.list()) == (130, [])
+    assert "the import was interrupted" in messages
 
 
 @pytest.mark.parametrize("keeps_instance", [True, False])

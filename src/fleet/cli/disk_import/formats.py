@@ -106,7 +106,7 @@ def inspect_member(archive: Path, window: Window) -> SourceDisk | None:
     return None
 
 
-def inspect_raw(path: Path) -> SourceDisk:
+def inspect_raw(path: Path, *, is_root: bool) -> SourceDisk:
     """For a disk that its hypervisor calls raw. Its guest may have written any header into it."""
     try:
         _require_disk_file(path)
@@ -118,6 +118,8 @@ def inspect_raw(path: Path) -> SourceDisk:
     if not size_bytes:
         raise BadImage(f"{path} is empty")
     require_size(str(path), size_bytes, raw_length.recorded_bytes(head))
+    if is_root:
+        _require_boot_sector(path, head)
     return SourceDisk(path, "raw")
 
 
@@ -241,8 +243,12 @@ def _check_raw(file: BinaryIO, path: Path, size_bytes: int) -> None:
         raise BadImage(f"{path} is truncated, or not a qcow2, raw, VMDK, VHDX or VDI disk: {problem}")
 
 
-def _check_raw_root(file: BinaryIO, path: Path, head: bytes, size_bytes: int) -> None:
+def _require_boot_sector(path: Path, head: bytes) -> None:
     if not has_boot_signature(head):
         raise BadImage(f"{path} has no boot sector; give the whole disk that the guest boots from, not a partition")
+
+
+def _check_raw_root(file: BinaryIO, path: Path, head: bytes, size_bytes: int) -> None:
+    _require_boot_sector(path, head)
     if read_new_facts(file, str(path), size_bytes).format is ImageFormat.ISO:
         raise BadImage(f"{path} is an ISO file, not a guest's disk; add it with `fleet image add`")

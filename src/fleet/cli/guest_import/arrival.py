@@ -11,6 +11,7 @@ The snapshot's name follows from the plan, so a repeat finds it, and no other co
 """
 
 import hashlib
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -37,7 +38,9 @@ class Arrival:
         self._name = plan.request["name"]
         self._namespace = namespace
         fingerprint = hashlib.sha256(repr((plan.request, plan.disks)).encode()).hexdigest()
-        self.snapshot_name = f"import-{self._name[:NAME_PART_LENGTH_MAX]}-{fingerprint[:8]}"
+        # An invalid name is to be refused as the instance's name, not as the snapshot's.
+        name_part = re.sub("[^A-Za-z0-9-]", "-", self._name[:NAME_PART_LENGTH_MAX])
+        self.snapshot_name = f"import-{name_part}-{fingerprint[:8]}"
 
     def earlier_snapshot(self) -> Snapshot | None:
         try:

@@ -41,7 +41,9 @@ def map_cards(
         elif target is None and card is NEW_CARD:
             mapped.problems.append("the guest has no network card, but an instance needs one; give --map new=NETWORK")
         elif target is None:
-            remedy = f"give --map '{source_of(card)}=NETWORK', or drop the card with --map {card.key}="
+            remedy = f"give --map '{source_of(card)}=NETWORK'"
+            if len(cards) > 1:
+                remedy += f", or drop the card with --map {card.key}="
             mapped.problems.append(f"the card {card.key} is on {source_of(card)}, which is not mapped; {remedy}")
         elif not target:
             mapped.dropped.append(f"{card.key}: its card on {source_of(card)}, as --map asks")

@@ -19,6 +19,7 @@ from fleet.cli.outcome import Misused
 from fleet.cli.steps import Steps
 from fleet.client.errors import reason
 from fleet.model.disks import ROOT
+from fleet.model.units import MIB
 from fleet.storage.formats.image_file import BadImage, Facts
 
 
@@ -46,6 +47,8 @@ def inspect(plan: ImportPlan) -> Inspection:
             if source is None:
                 continue
             found.sizes_bytes[name] = conversion.disk_bytes(source)
+            if source.format == "raw":
+                _require_described_size(source.name, found.sizes_bytes[name], disk.size_bytes)
         except BadImage as error:
             found.problems.append(f"disk {disk.key}: {error}")
             continue
@@ -57,11 +60,20 @@ def inspect(plan: ImportPlan) -> Inspection:
     return found
 
 
+def _require_described_size(name: str, size_bytes: int, described_bytes: int | None) -> None:
+    """A raw disk records no size of its own. A description may round the size up to a whole MiB."""
+    if described_bytes is not None and size_bytes <= described_bytes - MIB:
+        raise BadImage(
+            f"{name} has {size_bytes} bytes, but is described with {described_bytes}, so it is truncated or another "
+            "disk; copy it again, or correct the description, as `qm disk rescan` does"
+        )
+
+
 def source_in_place(data: DiskData, reference: str, *, is_root: bool) -> SourceDisk | NetworkDisk | None:
     """None: it has no data, or qemu-img cannot read it before it is unpacked."""
     match data:
         case DiskFile(path, "raw"):
-            return formats.inspect_raw(path)
+            return formats.inspect_raw(path, is_root=is_root)
         case DiskFile(path, is_linked_clone=True):
             return SourceDisk(path, "qcow2")
         case DiskFile(path, described_format):

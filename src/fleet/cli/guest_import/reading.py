@@ -158,7 +158,10 @@ def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> Sour
     unread_paths -= {file.resolve() for file in disk_files.values()}
     return replace(
         guest,
-        disks=tuple(replace(disk, data=chosen(disk.key, disk.data)) for disk in guest.disks),
+        disks=tuple(
+            replace(disk, data=chosen(disk.key, disk.data), reference=str(disk_files.get(disk.key, disk.reference)))
+            for disk in guest.disks
+        ),
         variables=guest.variables and chosen(proxmox.VARIABLES_KEY, guest.variables),
         digests=tuple(
             digest

@@ -102,6 +102,14 @@ class GuestImport:
             note(f"dropped: {setting}")
         for warning in self._plan.warnings:
             self._warn(warning)
+        try:
+            return self._copy(work_dir)
+        except KeyboardInterrupt:
+            note("the import was interrupted; repeat the command to import the guest")
+            raise
+
+    def _copy(self, work_dir: Path | None) -> dict[str, Any]:
+        arrival = self._arrival
         with work_folder(work_dir) as folder:  # within it, SIGTERM and SIGHUP clean up as Ctrl-C does
             uploaded = self._upload(folder)
             with arrival.using(uploaded.snapshot):

@@ -70,7 +70,7 @@ DiskData = DiskFile | PackedFile | RbdImage | BlankDisk | Unavailable
 class GuestDisk:
     key: str  # what `--disk-file` calls it: scsi0 (Proxmox), scsi0:0 (VMX), disk1 (OVF), vda (libvirt)
     bus: str  # virtio, virtio-scsi, sata, ide, scsi, nvme, usb or xen; empty if the description does not say
-    reference: str  # the file or volume, as the description names it
+    reference: str  # the file or volume, as the description or `--disk-file` names it
     data: DiskData
     size_bytes: int | None = None  # as the guest sees it, if the description says
 
