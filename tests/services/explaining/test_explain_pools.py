@@ -10,13 +10,16 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples, supplies, view_rows
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
+from fleet.model import disk_actions
 from fleet.model.admission import Admitted
+from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import Disk
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.model.task import Task, TaskKind
+from fleet.model.task_params import VerdictDetails
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.edits import updated
 from fleet.services.base.declared_resources import require_declared
@@ -213,7 +216,9 @@ def test_drain_counts_a_shared_pool_once(db):
 
 def test_restart_plan_takes_room_only_for_what_a_restore_adds(db):
     ctx, uuids = fleet_with_guests(db, (41, "nfs"), (41, "nfs"))
-    restored = {uuid: (*instances.get(db, uuid).data_disks, Disk("again", 5, "bulk")) for uuid in uuids}
+    actions = dict.fromkeys(instances.get(db, uuids[0]).data_disks, DiskAction.SET_ASIDE)
+    actions[Disk("again", 5, "bulk")] = DiskAction.ADDED
+    restored = dict.fromkeys(uuids, VerdictDetails(disks=disk_actions.to_json(actions)))
 
     loss = restart_plan.plan(ctx, Task(kind=TaskKind.EVACUATE), node_registry.get(db, "n0"), uuids, restored)
 
