@@ -1,5 +1,6 @@
 """A guest without virtio through the driver's operations, and one with a real agent. The guest gives the results."""
 
+import re
 import time
 from dataclasses import replace
 from datetime import datetime
@@ -208,16 +209,18 @@ def test_fork_restore_and_rescue_have_the_data_of_sata_disks(nodes, key, plain, 
 
 
 @pytest.mark.parametrize("firmware", Firmware)
-def test_guest_can_use_all_its_e1000e_cards(nodes, key, plain, host_packages, firmware):
+def test_guest_can_use_all_its_e1000e_cards(nodes, plain, host_packages, firmware):
+    """Each `user` network gives the guest the same address, so SSH could be answered through the wrong card."""
     node = nodes[0]
     put_firmware(host_packages, node.folder)
     spec = replace(plain, memory_mb=384, boot=replace(plain.boot, firmware=firmware), networks=("user",) * NETWORKS_MAX)
     node.driver.create(with_hardware(spec, **APPLIANCE))
-    guest = log_in(node, key)
 
-    with_address = "ip -4 -o addr | grep -c eth"
-    wait_until(lambda: guest.run(with_address) == str(NETWORKS_MAX), seconds=SECONDS_MAX, what="a lease for each card")
-    assert disks(guest) == ["sda", "sr0"]
+    def cards_with_address():
+        return set(re.findall(rb"eth(\d+) has the address", node.driver.console(UUID, 0, 10**6).content))
+
+    wait_until(lambda: len(cards_with_address()) == NETWORKS_MAX, seconds=SECONDS_MAX, what="a lease for each card")
+    assert b"web:~#" in node.driver.console(UUID, 0, 10**6).content  # its name is on the seed, a SATA disc
 
 
 def start_agent(node, guest):
