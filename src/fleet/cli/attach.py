@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from queue import Queue, SimpleQueue
+from queue import Empty, Queue, SimpleQueue
 from typing import Any, Final
 
 from websockets.exceptions import ConnectionClosed
@@ -86,9 +86,15 @@ class _Bridge:
         """Return after the escape key, or when the input has ended and the guest is quiet."""
         for work in (self._read_input, self._send_input, self._print_output):
             threading.Thread(target=self._report_error, args=(work,), daemon=True).start()
-        error = self._outcome.get()
+        error = self._await_outcome()
         if error is not None:
             raise error
+
+    def _await_outcome(self) -> Exception | None:
+        """A signal that arrives just before a wait does not interrupt it, so its handler runs only when that ends."""
+        while True:
+            with suppress(Empty):
+                return self._outcome.get(timeout=POLL_SECONDS)
 
     def _report_error(self, work: Callable[[], None]) -> None:
         try:
