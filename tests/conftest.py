@@ -96,7 +96,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FileOrder(number, config.workerinput["workercount"]), "file-order")
     if MARK in config.option.markexpr:
         config.pluginmanager.register(VectorCount(Path(__file__).parent), "vector-count")
-    if not SOAK and not config.option.system:
+    if not SOAK:
         # Hypothesis parses all imported modules of fleet for constants to try. That takes seconds in each process, and
         # makes a test's examples depend on what other tests have imported. No setting turns it off.
         providers.is_local_module_file = lambda _path: False

@@ -31,7 +31,7 @@ def scripts(draw: st.DrawFn) -> Script:
     count = draw(st.sampled_from([1, 2, 3, 5, 20, 50, 80]))
     orders = st.lists(st.integers(0, count - 1), unique=True, min_size=count // 2 + 1)
     over = draw(st.sampled_from([st.just(set()), st.sets(st.integers(0, count - 1)), st.just(set(range(count)))]))
-    met = draw(st.sampled_from(["R", "RG", "B", "BX", "D", "RBD", "RBDIX", "".join(ANSWERS)]))
+    met = draw(st.sampled_from(["R", "RG", "B", "BX", "D", "RBD", "RBDIX", "RAP", "RNC", "".join(ANSWERS)]))
     return Script(
         ranked=[(draw(orders), draw(over)) for _ in range(ROUNDS_MAX)],
         letters=draw(st.text(st.sampled_from(met), min_size=1, max_size=30)),
