@@ -50,8 +50,8 @@ def test_dry_run_of_an_import_passes_over_a_simulated_node(db):
     node_registry.report_worker(db, "real", {"version": "libvirt 9.0", "networks": ["lan"], "features": list(Feature)})
     node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS})
     ctx = process(db)
-    created(ctx, {"cpus": 8, "memory_mb": 4096, **on("real")})
     body = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "virtual_hardware": {"drives": True}}
 
-    assert explain(ctx, NAMESPACE, InstanceRequest.model_validate(body)).warnings == (NO_REAL_GUEST,)
-    assert explain(ctx, NAMESPACE, InstanceRequest.model_validate(body | {"stopped": True})).warnings == ()
+    for stopped, expected in ((False, {"real", "simulated"}), (True, {"real"})):
+        explanation = explain(ctx, NAMESPACE, InstanceRequest.model_validate(body | {"stopped": stopped}))
+        assert set(explanation.decision.ranked) == expected
