@@ -3,6 +3,7 @@
 import os
 import subprocess
 from dataclasses import replace
+from decimal import Decimal
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -161,11 +162,19 @@ def test_evacuation_waits_for_a_node_that_reads_increments(site: Outage, increme
 
 
 def test_new_worker_restores_through_an_older_api(site: Outage, increment: DiskSnapshot, monkeypatch) -> None:
+    """It downloads the whole file, to this machine's real file system, which may lack the default reservation."""
     definition_from = restore.definition_from
     monkeypatch.setattr(restore, "definition_from", lambda *a, **k: replace(definition_from(*a, **k), disk_files={}))
     monkeypatch.delattr(reading, "read_range")
 
-    assert site.carry_out(restoring(site, increment, "full")) == "done"
+    def restore_with(reservation_gb: int) -> str:
+        settings = replace(site.context.settings, node_disk_reservation_gb=Decimal(reservation_gb))
+        operation_id = restoring(site, increment, "full")
+        site.carry_out(operation_id, settings=settings)
+        return site.operation(operation_id).error or ""
+
+    assert "the download of the snapshot" in restore_with(reservation_gb=10**7)
+    assert restore_with(reservation_gb=0) == ""
 
     assert start_of(site, increment.instance_uuid) == b"a" * len(NEWEST)
 
