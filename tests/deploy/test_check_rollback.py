@@ -16,6 +16,15 @@ from tests.deploy.roots import playbook
 TASKS = Path(__file__).parents[2] / "deploy/ansible/roles/sf/tasks/check_rollback.yml"
 
 
+def refuses(register: str, file: Path, formats: list[str]) -> bool:
+    """Run the task with this `register` on `file`, instead of the installed file."""
+    (task,) = (task for task in yaml.safe_load(TASKS.read_text()) if task.get("register") == register)
+    *command, _installed_file = task["ansible.builtin.command"]["argv"]
+    fails = SandboxedEnvironment().compile_expression(f"({task['when']}) and ({task['failed_when']})")
+    status = subprocess.run([*command, file], check=False).returncode
+    return fails({"sf_formats": formats, register: {"rc": status}})
+
+
 @pytest.mark.parametrize(
     ("options", "earlier", "is_refused"),
     [
@@ -27,15 +36,23 @@ TASKS = Path(__file__).parents[2] / "deploy/ansible/roles/sf/tasks/check_rollbac
     ],
 )
 def test_list_of_plugs_needs_a_release_that_switches_each(options, earlier, is_refused, tmp_path):
-    (task,) = (task for task in yaml.safe_load(TASKS.read_text()) if task.get("register") == "sf_plug_lists")
     file = tmp_path / "fence.json"
     file.write_text(json.dumps({"nodes": {"n1": {"agent": "fence_apc", "options": options}}}, indent=4))
-    *command, _installed_file = task["ansible.builtin.command"]["argv"]
-    fails = SandboxedEnvironment().compile_expression(f"({task['when']}) and ({task['failed_when']})")
 
-    status = subprocess.run([*command, file], check=False).returncode
+    assert refuses("sf_plug_lists", file, ["r0023", earlier]) is is_refused
 
-    assert fails(sf_formats=["r0023", earlier], sf_plug_lists={"rc": status}) is is_refused
+
+@pytest.mark.parametrize(
+    ("register", "content"),
+    [("sf_heartbeats", "FLEET_NOTIFY_HEARTBEAT_URL='https://example.org/'\n"), ("sf_voters", "192.0.2.1:3306\n")],
+)
+def test_heartbeat_and_start_by_vote_need_a_release_after_0_4_0(register, content, tmp_path):
+    file = tmp_path / "file"
+    assert not refuses(register, file, ["r0035", "r0027"])
+
+    file.write_text(content)
+    assert refuses(register, file, ["r0035", "r0027"])
+    assert not refuses(register, file, ["r0035", "r0035"])
 
 
 @pytest.mark.system

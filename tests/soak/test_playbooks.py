@@ -315,6 +315,55 @@ def test_single_server_is_upgraded_from_0_3_0_and_goes_back_in_both_ways(wheel, 
         assert guest_pid in qemu_pids(host)
 
 
+def test_installation_of_0_4_0_is_upgraded_and_goes_back_only_without_new_features(wheel, host_packages, tmp_path):
+    old_wheel = check_out("2c87721d", "requirements/run.txt", tmp_path)
+    old = {"sf_fleet_wheel": old_wheel, "sf_fleet_find_links": "/srv/old"}
+    with boot({"c1": 12, "h1": 12}) as site:
+        site.write_inventory(
+            sf_node_cpu_reservation_threads=0,
+            sf_node_disk_reservation_gb=1,
+            sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
+        )
+        for host in site.hosts.values():
+            shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
+        play(site, tmp_path / "deploy/ansible/site.yml", **old)
+        add_guest(site, host_packages)
+        fleet(site, "snapshot create web --name before --wait")
+        before = everywhere(site, RELEASE)
+        [guest_pid] = qemu_pids(site.hosts["h1"])
+
+        play(site, "rollout.yml", sf_fleet_wheel=wheel)
+        play(site, "site.yml", sf_fleet_wheel=wheel)
+        upgraded = everywhere(site, RELEASE)
+        fleet(site, "instance create newer --snapshot before --notes 'ask Ann' --wait")
+        assert "--notes" in play(site, "rollback.yml", fails=True).output
+        assert everywhere(site, RELEASE) == upgraded
+        fleet(site, "instance update newer --notes ''")
+
+        play(site, "rollback.yml")
+        assert everywhere(site, RELEASE) == before
+        fleet(site, "ctl audit-domains")
+
+        # After a later change of the configuration, only a roll-out of the old wheel leads back.
+        notify = {"sf_notify": ["json://127.0.0.1:9/"]}
+        heartbeat = {"sf_notify_heartbeat_url": "http://127.0.0.1:9/"}
+        play(site, "rollout.yml", sf_fleet_wheel=wheel, **notify, **heartbeat)
+        assert "take sf_notify out" in play(site, "rollout.yml", fails=True, **old).output
+        play(site, "site.yml", sf_fleet_wheel=wheel, **heartbeat)
+        refusal = play(site, "rollout.yml", fails=True, **old).output.rpartition("TASK")[2]
+        assert "without sf_notify_heartbeat_url" in refusal
+        play(site, "site.yml", sf_fleet_wheel=wheel)
+        play(site, "rollout.yml", **old)
+
+        assert "0.4.0" in site.hosts["c1"].run("/opt/sf/venv/bin/fleet --version")
+        fleet(site, "instance stop newer --force --wait")
+        fleet(site, "instance start newer --wait")
+        fleet(site, "ctl audit-domains")
+        fleet(site, "ctl verify-ledger")
+        site.hosts["c1"].run("systemctl start sf-backup")
+        assert guest_pid in qemu_pids(site.hosts["h1"])
+
+
 def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
     old = check_out("3580f2e", "requirements.txt", tmp_path)
     with boot({"c1": 12}) as site:

@@ -1,16 +1,21 @@
 """The checks of settings, nodes and seeds. The tests of each other feature cover its own check."""
 
+import json
 from dataclasses import asdict
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
+from fleet.config import load_settings
+from fleet.config.keys import KEYS
+from fleet.ledger.backup import offsite
+from fleet.ledger.checks.rollback import FEATURES, HOST_KEYS, blockers, host_blockers
 from fleet.ledger.nodes import samples, surveys
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.features import Feature
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.services.runtime import cluster_config
+from tests.compat import baseline_files
 from tests.support.ledger import fleet_setup, network_setup
 from tests.support.services import placement_setup
 
@@ -22,6 +27,8 @@ from tests.support.services import placement_setup
         ("MIGRATION_THROTTLE_SECONDS", "60"),
         ("RECOVERY_PACE", "fast"),
         ("AUTO_LEAVE_BROKEN_HOST", "true"),
+        ("SNAPSHOT_RATE_MB", "20"),
+        ("SNAPSHOT_VERIFY_RATE_MB", "20"),
     ],
 )
 def test_setting_is_in_the_way_unless_it_has_its_default(db, key, value):
@@ -54,6 +61,37 @@ def test_newer_seed_is_in_the_way_only_where_no_earlier_worker_can_take_it_over(
     fleet_setup.execute(db, f"UPDATE {change}")
 
     assert [blocker in found.feature for found in blockers(db, "r0027")] == ([True] if blocker else [])
+
+
+def test_each_key_that_0_4_0_lacks_has_a_check():
+    known = json.loads(baseline_files.read(baseline_files.BASELINES / "r0027-surface.json"))["configuration keys"]
+    remedies = " ".join(feature.remedy for feature in FEATURES if feature.since > "r0027").replace("`", " ").split()
+    host_keys = [key.name for key in HOST_KEYS]
+
+    unchecked = set(KEYS).difference(known, remedies, host_keys)
+
+    assert unchecked == {"NOVNC_PATH"}  # it only says where files are
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [("NOTIFY_FILE", "/etc/sf/notify"), ("NOTIFY_HEARTBEAT_URL", "https://example.org/"), ("METRICS_GUESTS_MAX", "9")],
+)
+def test_key_of_a_host_is_in_the_way_while_it_is_set(tmp_path, key, value):
+    token = {"FLEET_METRICS_TOKEN": "t" * 32}
+    settings = load_settings(tmp_path / "config", token | {f"FLEET_{key}": value})
+
+    assert [blocker.name for blocker in host_blockers(settings, "r0027")] == [key]
+    assert host_blockers(settings, "r0035") == []
+    assert host_blockers(load_settings(tmp_path / "config", token), "r0027") == []
+
+
+def test_off_site_copy_is_in_the_way_while_one_is_expected(db):
+    offsite.set_expected(db, is_expected=True)
+    assert [blocker.feature for blocker in blockers(db, "r0027")] == ["the off-site copy"]
+
+    offsite.set_expected(db, is_expected=False)
+    assert blockers(db, "r0027") == []
 
 
 def test_node_may_have_16_networks(db):

@@ -186,15 +186,16 @@ def _warn_of_duplicates(duplicates: Sequence["DuplicateAddress"]) -> None:
 
 
 def _list_obstacles(cli: CliContext, ledger_format: str, config: Config, *, forgets_history: bool) -> None:
-    from fleet.ledger.checks.rollback import Blocker, blockers, forget_history
+    from fleet.ledger.checks.rollback import Blocker, blockers, forget_history, host_blockers
 
     if not re.fullmatch(r"r[0-9]{4}", ledger_format):
         raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0027, which is that of 0.4.0")
+    found = host_blockers(settings_of(config), ledger_format)
     with open_database(config) as database:
         if forgets_history:
-            deleted = forget_history(database, ledger_format)
+            deleted = 0 if found else forget_history(database, ledger_format)
             note(f"records deleted: {deleted}")
-        found = blockers(database, ledger_format)
+        found += blockers(database, ledger_format)
     cli.output.listing([blocker._asdict() for blocker in found], Blocker._fields, title="obstacles")
     if found:
         raise Exit(REFUSED)

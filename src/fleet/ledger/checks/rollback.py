@@ -5,7 +5,9 @@ from typing import Final, NamedTuple
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.task_state.tasks import IS_OF_BROKEN_HOST
+from fleet.model.machine_config import ApiKeys, ControlKeys
 from fleet.model.maintenance import Options
 from fleet.model.operation_params import (
     CleanParams,
@@ -29,6 +31,13 @@ class _Feature(NamedTuple):
     users: Sql  # selects a namespace, a name and a uuid
     remedy: str
     forget: Sql | None = None  # if the users are only records of finished work: deletes them
+
+
+class _HostKey(NamedTuple):
+    since: str
+    feature: str
+    name: str
+    variable: str  # of the inventory
 
 
 class Blocker(NamedTuple):
@@ -61,6 +70,12 @@ def _nodes_with_pool_flag(flag: str) -> Sql:
     """)
 
 
+HOST_KEYS: Final = (
+    _HostKey("r0033", "notifications", "NOTIFY_FILE", "sf_notify"),
+    _HostKey("r0033", "the heartbeat to an outside monitor", "NOTIFY_HEARTBEAT_URL", "sf_notify_heartbeat_url"),
+    _HostKey("r0033", "the guests' load in /metrics", "METRICS_GUESTS_MAX", "sf_metrics_guests_max"),
+)
+
 FEATURES: Final = (
     _setting("r0023", "strict names", "STRICT_NAMES", default="false"),
     _setting("r0024", "a limit on disk activity", "DISK_BUSY_MS_MAX", default="1200"),
@@ -74,6 +89,8 @@ FEATURES: Final = (
     _setting("r0032", "a default restart policy", "DEFAULT_RESTART", default="no"),
     _setting("r0033", "guests that leave a broken host", "AUTO_LEAVE_BROKEN_HOST", default="false"),
     _setting("r0034", "incremental snapshots", "INCREMENTAL_SNAPSHOTS", default="false"),
+    _setting("r0034", "a limit on the rate of scheduled snapshots", "SNAPSHOT_RATE_MB", default="100"),
+    _setting("r0034", "a rate for the verification of snapshots", "SNAPSHOT_VERIFY_RATE_MB", default="50"),
     _setting("r0035", "unique names", "UNIQUE_NAMES", default="false"),
     _setting("r0035", "questions before a loss of data", "CONFIRM_DATA_LOSS", default="false"),
     _Feature(
@@ -167,6 +184,16 @@ FEATURES: Final = (
             ORDER BY namespace, name LIMIT :limit
         """),
         remedy="delete the snapshots that build on it, let an off-site copy end, and wait a minute",
+    ),
+    _Feature(
+        since="r0034",
+        name="the off-site copy",  # an earlier release would not report one that fails
+        users=Sql(f"""
+            SELECT '' AS namespace, '' AS name, '' AS uuid FROM summaries
+            WHERE name = '{Subject.OFFSITE}' AND JSON_EXTRACT(body, '$.expected_since_us') IS NOT NULL LIMIT :limit
+        """),
+        remedy="take sf_offsite_repository out of the inventory, and run site.yml; "
+        "without the playbooks, run `fleet ctl offsite monitor off`",
     ),
     _Feature(
         since="r0034",
@@ -662,6 +689,15 @@ def blockers(db: Database, ledger_format: str) -> list[Blocker]:
         remedy = "that release cannot enforce one writer; load a backup into a server without Galera first"
         found.append(Blocker(feature="a Galera cluster", namespace="", name="", uuid="", remedy=remedy))
     return found
+
+
+def host_blockers(settings: ApiKeys | ControlKeys, ledger_format: str) -> list[Blocker]:
+    """Return the keys of this host's configuration that the earlier release would ignore."""
+    return [
+        Blocker(key.feature, "", key.name, "", f"take {key.variable} out of the inventory, and run site.yml")
+        for key in HOST_KEYS
+        if ledger_format < key.since and getattr(settings, key.name.lower())
+    ]
 
 
 def forget_history(db: Database, ledger_format: str) -> int:

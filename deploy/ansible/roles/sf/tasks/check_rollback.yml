@@ -58,3 +58,28 @@
   failed_when: sf_ceph_levels.rc == 0
   changed_when: false
   check_mode: false
+
+# compat(0.4.0): it would never call the URL. `check-rollback` cannot see this secret of the reconciler.
+- name: Require that site.yml has run without sf_notify_heartbeat_url
+  ansible.builtin.command:
+    argv: [grep, -qs, ^FLEET_NOTIFY_HEARTBEAT_URL=, /etc/sf/secrets/sf-reconciler]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.control | intersect(ansible_play_hosts) }}"
+  when: sf_formats[1] != '' and sf_formats[1] < 'r0033'
+  register: sf_heartbeats
+  failed_when: sf_heartbeats.rc == 0
+  changed_when: false
+  check_mode: false
+
+# compat(0.4.0): its reconciler would not look for the commits that a start by vote has lost.
+- name: Require that site.yml has run without sf_galera_start_without_one
+  ansible.builtin.command:
+    argv: [test, -s, /var/lib/sf-galera/voters]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.get('mariadb', []) }}"
+  when: sf_formats[1] != '' and sf_formats[1] < 'r0033'
+  ignore_unreachable: true  # each member has the record
+  register: sf_voters
+  failed_when: sf_voters.rc == 0
+  changed_when: false
+  check_mode: false
