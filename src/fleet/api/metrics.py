@@ -20,10 +20,10 @@ from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 
 LEDGER_UP = "fleet_ledger_up"
-LEDGER_UP_MEANING = "Whether the ledger's database answered the scrape."
+LEDGER_UP_MEANING = "Whether fleet's database (the ledger) answered during the scrape."
 CERTIFICATE_EXPIRY = "fleet_api_certificate_expiry_timestamp_seconds"
 CERTIFICATE_EXPIRY_MEANING = (
-    "First expiry in the chain that sf-api serves, or the end of its stock; absent without TLS."
+    "Earliest expiry in the chain that sf-api serves, counting pre-issued renewals; absent without TLS."
 )
 REQUEST_SECONDS = Histogram(
     "fleet_http_request_seconds",
@@ -31,10 +31,10 @@ REQUEST_SECONDS = Histogram(
     ("method", "path", "status"),
     buckets=(0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
 )
-PROBLEMS = Counter("fleet_http_problems", "Refused or failed requests, by problem code.", ("code",))
+PROBLEMS = Counter("fleet_http_problems", "Refused or failed requests, by error code.", ("code",))
 DECISION_SECONDS = Histogram(
     "fleet_decision_seconds",
-    "Time to decide a placement, including reading the cluster view.",
+    "Time to decide a placement, including reading the nodes' data.",
     ("outcome",),
     buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0),
 )

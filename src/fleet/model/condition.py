@@ -94,41 +94,51 @@ class Traits(NamedTuple):
 
 
 TRAITS: Final[dict[ConditionKind, Traits]] = {
-    ConditionKind.NODE_MISSING: Traits("node", "A node sends no samples, outside a maintenance.", "FleetNodeMissing"),
-    ConditionKind.FENCING_FAILED: Traits("node", "A fencing has failed, or was interrupted.", "FleetFencingFailed"),
-    ConditionKind.FENCING_REFUSED: Traits(
-        "node", "`AUTO_EVACUATE` holds back from a missing node. Info if that is empty, or the reason ends soon."
+    ConditionKind.NODE_MISSING: Traits(
+        "node", "A node that is not in maintenance sends no measurements.", "FleetNodeMissing"
     ),
-    ConditionKind.EVACUATION_WAITING: Traits("node", "Instances of an automatic evacuation wait after three minutes."),
+    ConditionKind.FENCING_FAILED: Traits(
+        "node", "An attempt to fence a node has failed, or was interrupted.", "FleetFencingFailed"
+    ),
+    ConditionKind.FENCING_REFUSED: Traits(
+        "node",
+        "Despite `AUTO_EVACUATE`, fleet does not fence a missing node. Only `info` if the node has no instances, is "
+        "already blocked in Ceph, or the obstacle should soon pass.",
+    ),
+    ConditionKind.EVACUATION_WAITING: Traits(
+        "node", "Three minutes into an automatic evacuation, some instances still wait to restart."
+    ),
     ConditionKind.GUESTS_UNREACHABLE: Traits("node", "A missing node has instances.", "FleetNodeMissing"),
     ConditionKind.NODE_OF_GUEST_MISSING: Traits("instance", "For tenants only: the instance's node is missing."),
     ConditionKind.SYSTEM_DISK_FILLING: Traits(
         "host",
-        "A file system of the system, the database, the backups or the images has under 15% free. Critical under 2%.",
+        "A file system that holds the operating system, database, backups or images has under 15% free. Critical "
+        "under 2%.",
     ),
-    ConditionKind.GALERA_STALLED: Traits("server", "A Galera member holds up all writes.", "FleetGaleraStalled"),
+    ConditionKind.GALERA_STALLED: Traits("server", "A Galera member blocks all writes.", "FleetGaleraStalled"),
     ConditionKind.GALERA_MEMBER_LOST: Traits(
-        "server", "A Galera member is down, cut off or behind.", "FleetGaleraMemberLost"
+        "server", "A Galera member is down, disconnected or lagging.", "FleetGaleraMemberLost"
     ),
     ConditionKind.GALERA_MEMBER_KILLED: Traits(
-        "server", "A Galera member was killed for a stall, and is back. It ends after a day."
+        "server",
+        "The watchdog killed a Galera member that blocked all writes, and the member is back. Listed for a day.",
     ),
     ConditionKind.DATABASE_SERVER_LOST: Traits(
         "server",
-        "Without Galera: a server is down, or does not replicate.",
+        "Without Galera: a MariaDB server is down, or does not replicate.",
         "FleetReplicaDetached",
         ("FleetReplicaNotApplying",),
     ),
     ConditionKind.REDIS_SERVER_LOST: Traits("server", "A Redis server is down, or does not replicate."),
     ConditionKind.REDIS_SENTINEL_LOST: Traits("server", "A Redis sentinel does not answer."),
     ConditionKind.GALERA_CLOCK_SKEW: Traits(
-        "server", "A Galera member's clock is over 2 s from the others.", "FleetGaleraClockSkew"
+        "server", "A Galera member's clock differs from the other members' clocks by over 2 s.", "FleetGaleraClockSkew"
     ),
     ConditionKind.CLOCK_SKEW: Traits(
-        "cluster", "The clocks of nodes or control hosts are over 10 s from the ledger's."
+        "cluster", "The clocks of nodes or control hosts differ from the database's clock by over 10 s."
     ),
     ConditionKind.POOL_OFFLINE: Traits(
-        "pool", "A pool hangs, or is not mounted.", "FleetStoragePoolOffline", ("FleetStorageOffline",)
+        "pool", "A storage pool hangs, or is not mounted.", "FleetStoragePoolOffline", ("FleetStorageOffline",)
     ),
     ConditionKind.POOL_FILLING: Traits(
         "pool", "A pool has under 15% free, or Ceph calls it `nearfull`. Critical under 2%, or if it is full."
@@ -138,22 +148,32 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ),
     ConditionKind.NODE_IN_ERROR: Traits("node", "A node cannot write to its disk.", "FleetNodeInError"),
     ConditionKind.NODE_IN_QUESTION: Traits(
-        "node", "After a restore of the ledger, a node keeps guests from booting.", "FleetNodesInQuestion"
+        "node",
+        "After a database restore, guests cannot start, because this node may have other copies of them.",
+        "FleetNodesInQuestion",
     ),
     ConditionKind.NODE_UNDER_PRESSURE: Traits("node", "A node is short of CPU or memory.", "FleetNodeUnderPressure"),
     ConditionKind.NETWORK_BROKEN: Traits(
         "node",
-        "A bridge lacks its uplink, a carrier, filters or NAT, or is restricted and has two names.",
+        "A bridge lacks its uplink, carrier, address filters or NAT rules, or a second name bypasses its restrictions.",
         "FleetNetworkBroken",
     ),
-    ConditionKind.NODE_FAILED_TWICE: Traits("node", "`AUTO_RETURN` keeps a node closed after two failures in a week."),
+    ConditionKind.NODE_FAILED_TWICE: Traits(
+        "node", "A node has failed twice in a week, so `AUTO_RETURN` leaves it cordoned."
+    ),
     ConditionKind.NODE_CORDONED: Traits(
-        "node", "A node stays cordoned. A warning if fleet has cordoned it and does not open it, or after a week."
+        "node",
+        "A node is cordoned. The severity is `warning` after a week, or if fleet cordoned the node and will not "
+        "uncordon it.",
     ),
     ConditionKind.OPERATIONS_OVERDUE: Traits(
-        "node", "A worker has left due operations untouched for ten minutes.", "FleetOperationsOverdue"
+        "node",
+        "A node's `sf-worker` has not started operations that have been due for ten minutes.",
+        "FleetOperationsOverdue",
     ),
-    ConditionKind.DOMAINS_DIFFER: Traits("node", "The domains of a node differ from the ledger.", "FleetDomainsDiffer"),
+    ConditionKind.DOMAINS_DIFFER: Traits(
+        "node", "A node's libvirt domains differ from what the database records.", "FleetDomainsDiffer"
+    ),
     ConditionKind.REPLACED_GUEST_RUNS: Traits("instance", "An adopted guest runs, although an import has replaced it."),
     ConditionKind.GUESTS_CANNOT_LEAVE: Traits(
         "node", "With `AUTO_LEAVE_BROKEN_HOST`: guests stay on a node that has lost their storage or network."
@@ -161,53 +181,67 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.GUESTS_LOST: Traits(
         "node", "Instances stay `lost`, although their node is back or was removed.", "FleetInstancesLost"
     ),
-    ConditionKind.GUESTS_GONE: Traits("node", "Instances that had a guest are in `error`, as when its domain is gone."),
+    ConditionKind.GUESTS_GONE: Traits(
+        "node", "Instances that once had a guest are in `error`, for example because the libvirt domain is gone."
+    ),
     ConditionKind.TPM_MISSING: Traits("node", "Guests cannot start, because the state of their TPM is missing."),
-    ConditionKind.TPM_NOT_COPIED: Traits("node", "A node cannot copy the state of a guest's TPM to its pool."),
-    ConditionKind.STARTS_WAITING: Traits("node", "Starts or reboots have not ended after ten minutes."),
+    ConditionKind.TPM_NOT_COPIED: Traits(
+        "node", "A node cannot copy the state of a guest's TPM to the guest's storage pool."
+    ),
+    ConditionKind.STARTS_WAITING: Traits("node", "Starts or reboots of guests have not completed after ten minutes."),
     ConditionKind.GUEST_HALTED: Traits(
-        "instance", "A guest has crashed, panicked or paused, or waits for a pool.", "FleetGuestsHalted"
+        "instance",
+        "A guest has crashed, panicked or paused, or waits for a full or offline storage pool.",
+        "FleetGuestsHalted",
     ),
     ConditionKind.OPERATION_FAILED: Traits("instance", "An operation that a user requested has failed."),
     ConditionKind.OWN_OPERATION_FAILED: Traits("instance", "An operation that fleet began by itself has failed."),
-    ConditionKind.DUPLICATE_ADDRESS: Traits("cluster", "Several instances have one address.", "FleetDuplicateAddress"),
-    ConditionKind.RULES_BROKEN: Traits("cluster", "Placement rules do not hold.", "FleetRulesBroken"),
+    ConditionKind.DUPLICATE_ADDRESS: Traits(
+        "cluster", "Several instances have the same IP or MAC address.", "FleetDuplicateAddress"
+    ),
+    ConditionKind.RULES_BROKEN: Traits("cluster", "Some instances break their placement rules.", "FleetRulesBroken"),
     ConditionKind.LIMIT_EXCEEDED: Traits("namespace", "A namespace is above its quota or its claim."),
     ConditionKind.LEFTOVER_UNDELETABLE: Traits(
-        "pool", "A pool has leftovers that fleet could not delete.", "FleetUndeletableLeftovers"
+        "pool", "A storage pool has leftover disks or files that fleet could not delete.", "FleetUndeletableLeftovers"
     ),
     ConditionKind.SNAPSHOT_DAMAGED: Traits(
-        "namespace", "A damaged or missing file spoils snapshots. Critical if their instance has no good one left."
+        "namespace", "Snapshots have a damaged or missing file. Critical if their instance has no intact snapshot left."
     ),
     ConditionKind.SNAPSHOTS_UNVERIFIED: Traits("cluster", "Stored snapshots have not been verified for nine days."),
     ConditionKind.SNAPSHOT_OVERDUE: Traits(
         "instance",
-        "A scheduled snapshot is missing an hour after its time, or after the end of its policy's window.",
+        "A scheduled snapshot is still missing an hour after it was due, or an hour after its policy's time window "
+        "closed.",
         "FleetSnapshotsOverdue",
     ),
-    ConditionKind.BACKUP_OVERDUE: Traits("cluster", "The ledger has had no backup for two days.", "FleetBackupOverdue"),
-    ConditionKind.OFFSITE_FAILED: Traits(
-        "cluster", "The last off-site run, or its check of the repository, has failed."
+    ConditionKind.BACKUP_OVERDUE: Traits(
+        "cluster", "The database has had no backup for two days.", "FleetBackupOverdue"
     ),
-    ConditionKind.OFFSITE_OVERDUE: Traits("cluster", "The newest complete off-site set is over two days old."),
+    ConditionKind.OFFSITE_FAILED: Traits(
+        "cluster", "The last off-site backup, or its check of the restic repository, has failed."
+    ),
+    ConditionKind.OFFSITE_OVERDUE: Traits("cluster", "The newest complete off-site backup is over two days old."),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(
         "host",
-        "A certificate, an authority or a node token has under 30 days left.",
+        "A certificate, a certificate authority or a node token expires within 30 days.",
         "FleetCertificateExpiring",
         ("FleetAuthorityExpiring", "FleetNodeTokenExpiring"),
     ),
-    ConditionKind.FENCE_DEVICE_FAILING: Traits("node", "A fence device has failed its daily test, and the repetition."),
-    ConditionKind.SECURITY_UPDATES: Traits("cluster", "Security updates wait on nodes or control hosts."),
+    ConditionKind.FENCE_DEVICE_FAILING: Traits("node", "A fence device has failed its daily test, and also the retry."),
+    ConditionKind.SECURITY_UPDATES: Traits("cluster", "Nodes or control hosts have security updates to install."),
     ConditionKind.MAINTENANCE_STUCK: Traits(
         "cluster",
-        "A maintenance makes no progress, or has finished no node.",
+        "A maintenance makes no progress, or has ended without completing any node.",
         "FleetMaintenanceStalled",
         ("FleetMaintenanceFinishedNoNode",),
     ),
     ConditionKind.RECONCILER_SILENT: Traits("cluster", "No reconciler has worked for two minutes."),
-    ConditionKind.CANNOT_LOSE_HOST: Traits("cluster", "With `AUTO_EVACUATE`: a check of `fleet status` says no."),
+    ConditionKind.CANNOT_LOSE_HOST: Traits(
+        "cluster",
+        "With `AUTO_EVACUATE`: `fleet status` finds that the fleet would not recover from the loss of a host.",
+    ),
     ConditionKind.NOTIFY_FILE_INVALID: Traits("host", "The leading reconciler cannot use a line of `NOTIFY_FILE`."),
-    ConditionKind.TARGET_FAILING: Traits("target", "A target of notifications refuses its messages, or is slow."),
+    ConditionKind.TARGET_FAILING: Traits("target", "A notification target refuses fleet's messages, or is slow."),
 }
 
 
