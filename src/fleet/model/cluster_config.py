@@ -56,13 +56,17 @@ class ClusterConfig(ReservationKeys):
     ram_overcommit_ratio: Decimal = key("3.0", _RATIO, "instance memory admitted for each unit of physical memory")
     disk_overcommit_ratio: Decimal = key("1.0", _RATIO, "instance disk admitted for each unit of usable disk")
     scheduler_target_load: Decimal = key(
-        "0.75", decimal(-1000, 1000), "target load per schedulable thread; 0 or less turns the demand guard off"
+        "0.75",
+        decimal(-1000, 1000),
+        "load per schedulable thread above which a node is used only as a last resort; 0 or less: no target",
     )
     scheduler_cache_timeout: Decimal = key("5", decimal(0, 3600), "seconds an API worker caches the nodes' samples")
     scheduler_demand_per_vcpu: Decimal = key("0.6", decimal(0, 1000), "load expected of each vCPU of a new instance")
     scheduler_demand_decay_seconds: int = key("600", whole(1, 86_400), "seconds until that expected load reaches zero")
     disk_busy_ms_max: int = key(
-        "1200", whole(0, 10**6), "summed busy ms per second of a node's spindles above which it takes no new instance"
+        "1200",
+        whole(0, 10**6),
+        "a node takes no new instance if its spinning disks are busy for more ms per second than this, in total",
     )
     placement_strategy: str = key("load-aware", _STRATEGY, "how the nodes that fit are ordered")
     affinity_matching: str = key(
@@ -73,14 +77,22 @@ class ClusterConfig(ReservationKeys):
     survive: str = key("none", one_of("none", "node"), "`node` keeps enough capacity free to lose any one node")
     admit_unsized_nodes: bool = key("false", FLAG, "admit without a capacity check on nodes that have no limits yet")
     dedicated_sleepy_nodes: bool = key("false", FLAG, "keep sleepy instances on the nodes of the sleepy pool")
-    sleepy_overcommit_factor: Decimal = key("1.0", decimal(1, 1000), "divides the size of sleepy instances in ranking")
+    sleepy_overcommit_factor: Decimal = key(
+        "1.0",
+        decimal(1, 1000),
+        "the strategy `balanced` divides the memory of sleepy instances by this when it places one",
+    )
     auto_spawn: bool = key("false", FLAG, "ask the provider in SPAWN_COMMAND for a new node when a pool is full")
-    pending_instances_max: int = key("100", whole(0, 10_000), "limit of pending and expired instances per namespace")
+    pending_instances_max: int = key(
+        "100", whole(0, 10_000), "limit per namespace of instances that wait for capacity, or whose wait has expired"
+    )
     snapshot_gb_max: Decimal | None = key(
         "unlimited", or_unlimited(decimal(0, 10**9)), "GiB that the snapshots of each namespace may use"
     )
     snapshot_share_percent: int = key(
-        "80", whole(0, 100), "use of the snapshot store from which a namespace is held to its equal share; 100: never"
+        "80",
+        whole(0, 100),
+        "once the snapshot store is this full, each namespace is limited to an equal share; 100: never",
     )
     snapshot_rate_mb: int = key(
         "100", whole(0, 100_000), "MiB of data per second that a scheduled snapshot reads from its disks; 0: no limit"
@@ -109,7 +121,9 @@ class ClusterConfig(ReservationKeys):
     auto_return: bool = key("false", FLAG, "with AUTO_EVACUATE: switch a fenced node on, and uncordon it when healthy")
     auto_leave_broken_host: bool = key("false", FLAG, "move guests off a node that has lost their storage or network")
     recovery_pace: str = key(
-        "normal", one_of(*PACES), "`fast` shortens each step from a node's silence to its fencing; nodes sample more"
+        "normal",
+        one_of(*PACES),
+        "`fast` shortens each step from a node's silence to its fencing; nodes report more often",
     )
     fence_after_seconds: int = key(
         str(NORMAL.fence_after_seconds),
@@ -123,15 +137,25 @@ class ClusterConfig(ReservationKeys):
     migration_throttle_seconds: int = key(
         str(THROTTLE_SECONDS_DEFAULT),
         whole(1, 30 * 86_400),
-        "seconds of throttling its guest without progress after which a migration fails",
+        "a migration fails after it has throttled its guest for this many seconds without progress",
     )
     rebalance_interval_seconds: int = key("0", whole(0, 30 * 86_400), "seconds between automatic rebalances; 0: none")
     rebalance_min_gain: Decimal = key("20", decimal(0, 100), "smallest gain, in percent, of a rebalancing move")
     rebalance_rest_seconds: int = key("3600", whole(0, 86_400), "seconds until a rebalance may move an instance again")
     pressure_seconds: int = key("300", whole(1, 86_400), "seconds of shortage after which a node is under pressure")
-    pressure_cpu_wait_percent: int = key("10", whole(1, 100), "CPU shortage: the guests' wait, of their use plus wait")
-    pressure_cpu_busy_percent: int = key("85", whole(1, 100), "use of the guests' CPUs from which that wait counts")
-    pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: stall time, as a mean over busy CPUs")
+    pressure_cpu_wait_percent: int = key(
+        "10",
+        whole(1, 100),
+        "a node is short of CPU if its guests wait for this share of the time that they want to run",
+    )
+    pressure_cpu_busy_percent: int = key(
+        "85", whole(1, 100), "a CPU shortage counts only if the host CPUs that run guests are at least this busy"
+    )
+    pressure_memory_percent: int = key(
+        "10",
+        whole(1, 100),
+        "a node is short of memory if processes stall for memory during this share of the time (PSI)",
+    )
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     default_restart: str = key("no", _RESTART, "the restart policy of creates that name none")
@@ -140,7 +164,9 @@ class ClusterConfig(ReservationKeys):
         "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
     )
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
-    strict_names: bool = key("false", FLAG, "the admin's bare name never means an instance or snapshot of a tenant")
+    strict_names: bool = key(
+        "false", FLAG, "a name that the admin gives without NAMESPACE/ never matches a tenant's instance or snapshot"
+    )
     unique_names: bool = key("false", FLAG, "refuse to give an instance a name that its namespace has already")
     confirm_data_loss: bool = key("false", FLAG, "on a terminal, commands ask before they destroy disks or snapshots")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")

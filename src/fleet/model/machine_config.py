@@ -147,7 +147,7 @@ class NodeKeys(ReservationKeys):
     node_backend: str = key(
         "libvirt",
         one_of(*BACKENDS),
-        "the node's hypervisor; on qemu and firecracker, fleet only places and runs no guest" + _INITIAL,
+        "the node's hypervisor; on qemu and firecracker, fleet places guests but does not run them" + _INITIAL,
     )
     node_is_hypervisor: bool = key("true", FLAG, "whether the node runs instances")
     node_sleepy_pool: bool = key("false", FLAG, "whether the node is reserved for sleepy instances" + _INITIAL)
@@ -163,7 +163,9 @@ class NodeKeys(ReservationKeys):
         "", or_empty(_NAME), "name of the storage at INSTANCES_PATH if nodes share it; empty: local disks"
     )
     node_storage_pools: Mapping[str, Location] = key(
-        "", _POOLS, "further pools: FOLDER, rbd:POOL, or rbd:POOL:2000G with a total; @ names a shared storage"
+        "",
+        _POOLS,
+        "further storage pools: NAME=FOLDER, NAME=rbd:POOL or NAME=rbd:POOL:SIZE; @STORAGE marks a pool as shared",
     )
     ceph_config_file: str = key(
         "/etc/ceph/fleet.conf", _PATH, "Ceph's configuration, without a key; also for QEMU and sf-reconciler"
