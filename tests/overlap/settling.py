@@ -174,9 +174,27 @@ def settle(world: World) -> None:
         if not _open_work(world) and _summary(world) == before:
             return
         _finish_jobs(world)
+        _unblock_repairs(world)
         if _open_work(world):
             wait(world, seconds)
     raise Violation("work stays open", ", ".join(_open_work(world)) or "the ledger keeps changing")
+
+
+def _unblock_repairs(world: World) -> None:
+    """A domain whose clean-up was cancelled makes the safeguard refuse a repair. Do what the refusal advises."""
+    left_alone = _left_alone(world)
+    for row in world.instances():
+        for name, node in world.nodes.items():
+            is_stray = node.node_id != row["node_id"] and (row["uuid"], node.node_id) in left_alone
+            if is_stray and node.is_registered and row["uuid"] in node.host.guests and _lacks_disk(world, row):
+                with suppress(FleetError):  # the instance is busy, so the next round tries again
+                    delete_domain(world, name, row["name"])
+
+
+def _left_alone(world: World) -> set[tuple[str, int]]:
+    """The instance and the node of each clean-up that the operator has cancelled."""
+    statement = "SELECT instance_uuid, node_id FROM operations WHERE kind = 'clean' AND cancel_requested_at"
+    return set(map(tuple, world.db.rows(statement)))
 
 
 def _check_replays_with_mix(world: World) -> None:
@@ -340,8 +358,7 @@ def _check_store(world: World) -> None:
 def _check_domains(world: World) -> None:
     """A stray domain must be off and reported, and the operator must have removed a node or ended its clean-up."""
     recorded_on = dict(world.db.rows("SELECT uuid, node_id FROM instances"))
-    statement = "SELECT instance_uuid, node_id FROM operations WHERE kind = 'clean' AND cancel_requested_at"
-    left_alone = set(map(tuple, world.db.rows(statement)))
+    left_alone = _left_alone(world)
     homes = {row["uuid"]: row["node_id"] for row in world.instances()}
     for row in world.db.rows("SELECT id, domain_differences FROM nodes WHERE state <> 'deleted'"):
         node = world.node_with(row["id"])

@@ -431,3 +431,31 @@ def test_clean_up_waits_for_the_destination_that_still_prepares_a_fenced_migrati
 
         assert latest(world, "a.clean")["state"] == "done"
         assert not world.nodes["n2"].host.folders
+
+
+def test_a_repair_goes_on_once_the_domain_of_a_cancelled_clean_up_is_deleted():
+    settled = play("""
+        node n1 2 nfs
+        pool n1 nfs
+        create_with_disks a
+        run n1 a.create
+        node n2 2 nfs
+        pool n2 nfs
+        snapshot a
+        run n1 a.snapshot
+        power_off n1
+        evacuate n1 restore+rebuild
+        lead evacuate
+        run n2 a.evacuate
+        cancel a.clean
+        snapshot a stopped
+        run n2 a.stop
+        run n2 a.snapshot
+        remove_disk a logs
+        run n2 a.remove_disk
+        power_off n2 200
+        restore a a.2
+        evacuate n2
+        lead evacuate
+    """)
+    assert settled == {"a": "stopped on n2"}

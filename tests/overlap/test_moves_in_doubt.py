@@ -3,7 +3,9 @@
 import pytest
 
 from fleet.model.errors import Conflict
-from tests.overlap.runs import play
+from fleet.services.inventory import nodes
+from tests.overlap.runs import play, simulated_world, take
+from tests.overlap.settling import settle, settle_and_check
 
 COPYING, SWITCHED, LEFT = range(3)  # how far libvirt has come
 
@@ -79,6 +81,25 @@ def test_the_newest_disk_outlasts_a_fenced_source_that_is_given_up(phase, result
         register n1
     """)
     assert settled == {"a": result}
+
+
+@pytest.mark.parametrize("way_out", ["power_on n2", "remove_lost n2"])
+def test_a_source_that_returns_keeps_its_room_until_the_doubt_ends(way_out):
+    script = f"""{both_fenced(COPYING)} remove_lost n1
+        power_on n1 unheard
+        register n1
+        run n1 comparison
+    """
+    with simulated_world() as world:
+        for line in script.strip().splitlines():
+            take(world, line)
+        assert nodes.get(world.db, "n1").state == "created"
+
+        take(world, way_out)
+        settle(world)
+
+        assert nodes.get(world.db, "n1").state == "active"
+        assert settle_and_check(world) == {"a": "stopped on n1"}
 
 
 def test_the_clean_up_that_remembers_the_destination_cannot_be_cancelled():

@@ -3,6 +3,9 @@
 Their charges were released with the node, but their domains may still be there. The node therefore stays in state
 `created`, which takes no instances, until the comparison of its domains has charged each of them again or has found it
 gone. Deleting them also ends the wait.
+
+The node also waits while a guest that was migrating away from it is only assumed on the destination
+(`services/recovery/moves_in_doubt.py`), because that guest may still come back.
 """
 
 from fleet.ledger.db.statements import Source, Sql
@@ -12,8 +15,11 @@ from fleet.model.node import WITHOUT_DRIVER
 IS_UNACCOUNTED = """i.state = 'lost' AND JSON_EXTRACT(i.request, '$.external') IS NULL
     AND NOT EXISTS (SELECT 1 FROM charges held WHERE held.instance_uuid = i.uuid)"""
 _WITHOUT_WORKER = ", ".join(f"'{backend}'" for backend in sorted(WITHOUT_DRIVER))
+_IS_SOURCE_IN_DOUBT = """EXISTS (SELECT 1 FROM instances i JOIN operations o ON o.instance_uuid = i.uuid
+    WHERE i.state = 'lost' AND o.kind = 'clean' AND o.state IN ('pending', 'running') AND o.node_id = i.node_id
+        AND JSON_EXTRACT(o.params, '$.other_node_id') = n.id)"""
 AWAITS_COMPARISON = f"""(n.backend NOT IN ({_WITHOUT_WORKER})
-    AND EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND {IS_UNACCOUNTED}))"""
+    AND (EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND {IS_UNACCOUNTED}) OR {_IS_SOURCE_IN_DOUBT}))"""
 
 AWAITS = Sql(f"SELECT 1 FROM nodes n WHERE n.id = :node_id AND {AWAITS_COMPARISON}")
 UNACCOUNTED = Sql(f"""
