@@ -187,7 +187,7 @@ GAUGES = (
     GaugeSpec("scheduler_duplicate_addresses", "IP and MAC addresses that several instances have.", "addresses"),
     GaugeSpec(
         "scheduler_guests_halted",
-        "Guests that have panicked, are paused, are stopped with an error, or wait for a pool.",
+        "Guests that have panicked, are paused, are stopped with an error, or use a pool that is offline or full.",
         "instances",
         ("namespace",),
     ),
