@@ -10,14 +10,15 @@ The node also waits while a guest that was migrating away from it is only assume
 
 from fleet.ledger.db.statements import Source, Sql
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.operation_params import CleanParams
 
 # Conditions on a row `i` of instances and a row `n` of nodes. No worker compares an external instance.
 IS_UNACCOUNTED = """i.state = 'lost' AND JSON_EXTRACT(i.request, '$.external') IS NULL
     AND NOT EXISTS (SELECT 1 FROM charges held WHERE held.instance_uuid = i.uuid)"""
 _WITHOUT_WORKER = ", ".join(f"'{backend}'" for backend in sorted(WITHOUT_DRIVER))
-_IS_SOURCE_IN_DOUBT = """EXISTS (SELECT 1 FROM instances i JOIN operations o ON o.instance_uuid = i.uuid
+_IS_SOURCE_IN_DOUBT = f"""EXISTS (SELECT 1 FROM instances i JOIN operations o ON o.instance_uuid = i.uuid
     WHERE i.state = 'lost' AND o.kind = 'clean' AND o.state IN ('pending', 'running') AND o.node_id = i.node_id
-        AND JSON_EXTRACT(o.params, '$.other_node_id') = n.id)"""
+        AND JSON_EXTRACT(o.params, '{CleanParams.path("other_node_id")}') = n.id)"""
 AWAITS_COMPARISON = f"""(n.backend NOT IN ({_WITHOUT_WORKER})
     AND (EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND {IS_UNACCOUNTED}) OR {_IS_SOURCE_IN_DOUBT}))"""
 
