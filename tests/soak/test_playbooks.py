@@ -18,7 +18,8 @@ __all__ = ["host_packages"]
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
 # Some units belong to the host, so a rollback leaves them.
-UNITS = "ls /etc/systemd/system/sf-*.service{,.d/*} | grep -vE 'sf-(tidy-libvirt|backup|firewall|uplinks|cut-logs|tpm)'"
+HOST_UNITS = "tidy-libvirt|backup|certificates|firewall|uplinks|cut-logs|tpm"
+UNITS = f"ls /etc/systemd/system/sf-*.service{{,.d/*}} | grep -vE 'sf-({HOST_UNITS})'"
 RELEASE = f"readlink /opt/sf/venv; cat /etc/sf/config $({UNITS})"
 PIDS = "systemctl show --value --property=MainPID sf-api sf-reconciler sf-resources sf-worker"
 # Uses the secrets in /root/old against the site's own servers, and prints those that work.
