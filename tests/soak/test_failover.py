@@ -13,11 +13,12 @@ import pytest
 import redis
 import yaml
 
+from fleet.ledger.db.database_servers import ANSWER_TIMEOUT_SECONDS
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.sample import SampleIn
 from fleet.queue.acl import node_rules
-from fleet.queue.connection import connect
+from fleet.queue.connection import CONSUMER_SECONDS, connect
 from fleet.queue.questions import Questions
 from tests.faults.cluster import NODE_CPUS, NODES, SETTINGS
 from tests.servers import HOST, RedisServer, wait_until
@@ -29,7 +30,9 @@ from tests.support.rigs.rig import METRICS, WAIT_SECONDS_MAX, Rig
 
 pytestmark = pytest.mark.timeout(900)
 
-RECOVERY_SECONDS_MAX = 10
+# The floor is the timeout of one call to the frozen server.
+DATABASE_RATIO_MAX = 2
+REDIS_RATIO_MAX = 3
 FULL = 507
 # Records a node's use after each admission, so that even a brief excess shows.
 RECORD_USE = """
@@ -132,7 +135,7 @@ def assert_recovers(admin, load, what):
     seconds = time.monotonic() - began
     load.goes_on(more=len(NODES) * NODE_CPUS + 1)  # this needs a finished delete
     print(f"{what}: API {seconds:.1f} s, workers {time.monotonic() - began:.1f} s")
-    assert seconds < RECOVERY_SECONDS_MAX
+    assert seconds / ANSWER_TIMEOUT_SECONDS < DATABASE_RATIO_MAX
 
 
 def promote_lagging(replica, load, fail):
@@ -223,4 +226,4 @@ def test_redis_failover(stack, tmp_path, mariadb_url, fail):
         primary.kill()
         primary.start()
         wait(lambda: role(primary) == "slave", "Sentinel demotes the old primary")
-    assert seconds < RECOVERY_SECONDS_MAX
+    assert seconds / CONSUMER_SECONDS < REDIS_RATIO_MAX

@@ -50,6 +50,7 @@ STEADY_PERIOD_SECONDS = 2.0
 DRAIN_SECONDS_MAX = 120
 REBALANCE_MOVES = 100
 FLOOD_CONNECTIONS = 600
+REFUSAL_RATIO_MAX = 0.8  # to an empty call of a node during the same flood
 WAIT_SECONDS_MAX = 300
 OVERLOADED = "503 overloaded, Retry-After 2"
 UNFINISHED = """
@@ -99,7 +100,8 @@ def test_fleet_outlasts_maintenance_a_dead_api_host_and_a_flood() -> None:
     assert not any(phase.failed_node_calls for phase in run.watch.phases)
 
     assert run.flooded.seconds.keys() - {"503 placement_busy, Retry-After 1"} == {"200", "201", OVERLOADED}
-    assert statistics.median(run.flooded.seconds[OVERLOADED]) < 0.25
+    refusal_seconds = statistics.median(run.flooded.seconds[OVERLOADED])
+    assert refusal_seconds / statistics.median(run.overload.node_calls) < REFUSAL_RATIO_MAX
     assert 0 < run.overload.lease_left_seconds < LEASE_SECONDS
     assert not problems(logged).keys() & {"warning sample.not_published", "warning operation.heartbeat_missed"}
 

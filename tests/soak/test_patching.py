@@ -1,5 +1,6 @@
 """patch.yml on container hosts, with a real guest. The tests run in order."""
 
+import statistics
 import time
 from itertools import pairwise
 
@@ -24,6 +25,7 @@ from tests.hypervisor.conftest import host_packages
 __all__ = ["host_packages"]
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
+SILENCE_RATIO_MAX = 30  # to the usual gap between two answers
 HYPERVISORS = ("h1", "h2")
 OWN_TASKS = """
 - ansible.builtin.file: {path: /root/own-task, state: touch}
@@ -89,9 +91,10 @@ def test_all_hosts_are_patched_despite_an_interruption_and_a_killed_reconciler(s
     assert fleet(site, "maintenance show")["id"] == maintenance_id
     assert node_states(site) == {"h1": "finished", "h2": "finished"}
     assert {fleet(site, f"node show {name}")["scheduling"] for name in HYPERVISORS} == {"enabled"}
-    silence_seconds = max(later - earlier for earlier, later in pairwise(times))
+    gaps_seconds = [later - earlier for earlier, later in pairwise(times)]
+    silence_seconds = max(gaps_seconds)
     print(f"{len(times) - 2} answers, at most {silence_seconds:.1f} s apart")
-    assert silence_seconds < 15
+    assert silence_seconds / statistics.median(gaps_seconds) < SILENCE_RATIO_MAX
     fleet(site, "ctl verify-ledger")
 
 

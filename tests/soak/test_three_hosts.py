@@ -30,7 +30,8 @@ from tests.soak.three_hosts import FLOATING_ADDRESS, SMALL_GUEST, ThreeHosts
 pytestmark = pytest.mark.timeout(3600)
 
 GUESTS_SECONDS_MAX = 90
-CREATES_SECONDS_MAX = 30
+GALERA_SUSPECT_SECONDS = 5  # the default of evs.suspect_timeout: until then, nothing commits without the dead member
+CREATES_RATIO_MAX = 6  # to that floor
 LOAD_SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "1800"))
 LOAD_PAUSE_SECONDS = 20  # each boot under emulation takes a whole core
 PARTITION = """
@@ -186,7 +187,8 @@ def test_median_of_five_power_cuts_meets_the_goals(fleet):
     outages = [lose(fleet, host, power_cut, action="off") for host in in_turn]
 
     assert statistics.median(outage.guests_seconds for outage in outages) <= GUESTS_SECONDS_MAX, outages
-    assert statistics.median(outage.creates_seconds for outage in outages) <= CREATES_SECONDS_MAX, outages
+    creates_seconds = statistics.median(outage.creates_seconds for outage in outages)
+    assert creates_seconds / GALERA_SUSPECT_SECONDS <= CREATES_RATIO_MAX, outages
 
 
 def test_creates_and_migrations_fence_nothing(fleet):
