@@ -38,8 +38,7 @@ DATA_MB = 64  # in the image of 1 GiB; a clone copies none of it, and this Ceph 
 GUESTS_PER_ROUND = 3
 BOOT_SECONDS = 1
 CREATE_RATIO_MAX = 1.5
-MIGRATION_RATIO_MAX = 1.2
-MIGRATION_ADDED_SECONDS_MAX = 0.5
+MIGRATION_RATIO_MAX = 1.5  # no disk is copied, so the steps around the call weigh more than in `migration`
 
 
 class _Seconds(NamedTuple):
@@ -78,13 +77,18 @@ def create_and_migration(rounds: int) -> list[Figure]:
     ratio = create.value / create_floor.value
     migration_floor = median_of("floor: direct live migration on RBD", [times.migration for times in direct])
     migration = median_of("live migration on RBD", [times.migration for times in fleet])
-    migration.at_most = MIGRATION_RATIO_MAX * migration_floor.value + MIGRATION_ADDED_SECONDS_MAX
     return [
         create_floor,
         create,
         Figure(name="guest on RBD: as long as its floor", value=ratio, unit="times", at_most=CREATE_RATIO_MAX),
         migration_floor,
         migration,
+        Figure(
+            name="live migration on RBD: as long as its floor",
+            value=migration.value / migration_floor.value,
+            unit="times",
+            at_most=MIGRATION_RATIO_MAX,
+        ),
     ]
 
 

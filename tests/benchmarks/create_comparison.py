@@ -25,6 +25,7 @@ from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, SIZES, Bodies, Load, drive, joined, median_of, mixed, plain
+from tests.benchmarks.node_sample import METRICS
 from tests.benchmarks.peer import (
     COST_RATIO_MAX,
     CREATE_RATIO_MAX,
@@ -36,7 +37,7 @@ from tests.benchmarks.peer import (
     in_rotation,
     peer_release,
 )
-from tests.benchmarks.stage import METRICS, ProcessorTime, Stage, serving, stage, token_of
+from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 from tests.support.ledger.gpu_setup import card
 from tests.support.scale import large_fleet

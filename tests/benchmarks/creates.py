@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import psutil
 
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import Load, drive, median_of
+from tests.benchmarks.load import Load, drive, joined
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, by_round, costs_and_ratio, in_rotation
+from tests.benchmarks.readiness import ready_daemon
 from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
 from tests.benchmarks.stage import stage as new_stage
 from tests.servers import MariaDBServer, free_port, wait_until
+from tests.support.programs.releases import Release
 from tests.support.races.batch_races import oversold_storage_trials, oversold_trials
 
 CLIENTS = 16
 RACE_TRIALS = 1000
 STOP_SECONDS_MAX = 10
 WARM_SECONDS = 1.5
+TURN_WARM_SECONDS = 0.25  # an API first reads what the other has changed
 Pace = tuple[int, float]
 """Rounds, and seconds of each."""
 
@@ -37,18 +43,31 @@ def races(server: MariaDBServer) -> list[Figure]:
     ]
 
 
-def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
-    """Measure the p50 of an uncontended create and the worker's memory afterwards."""
+def one_client(stage: Stage, pace: Pace, peer: Release | None) -> list[Figure]:
+    """Measure the p50 of an uncontended create and the worker's memory afterwards. The peer shares the ledger."""
     rounds, seconds = pace
-    with stage.service() as plane:
+    with ExitStack() as stack:
+        plane = stack.enter_context(stage.service())
         token = token_of(plane.client())
-        drive(plane.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
-        measured = [drive(plane.port, token, clients=1, seconds=seconds) for _ in range(rounds)]
+        ports = {FLEET: plane.port}
+        if peer:
+            ports[PEER] = free_port()
+            command = [*peer.daemon("api"), "--config", str(plane.state / "config")]
+            stack.enter_context(ready_daemon(command, os.environ | {"FLEET_API_PORT": str(ports[PEER])}))
+        for port in ports.values():
+            drive(port, token, clients=CLIENTS, seconds=WARM_SECONDS)
+        turns = defaultdict(list)
+        for name in in_rotation(list(ports), rounds * TURNS_PER_ROUND):
+            load = drive(ports[name], token, clients=1, seconds=seconds / TURNS_PER_ROUND, warm_s=TURN_WARM_SECONDS)
+            turns[name].append(load)
         memory = worker_rss_mb(plane)
-    load = median_of(measured)
-    name = f"create, {stage.nodes:,} nodes, one client, p50"
+    medians_ms = {}
+    for name, own in turns.items():
+        loads = [joined(of_round) for of_round in by_round(own)]
+        assert all(load.times for load in loads), f"{name} created nothing in a round: {joined(own)}"
+        medians_ms[name] = [load.percentile_ms(50) for load in loads]
     return [
-        Figure(name=name, value=load.percentile_ms(50), unit="ms", below=below_ms, detail=str(load)),
+        *costs_and_ratio(f"create, {stage.nodes:,} nodes, one client, p50", medians_ms, "ms"),
         Figure(
             name=f"memory of an API worker, {stage.nodes:,} nodes",
             value=memory,

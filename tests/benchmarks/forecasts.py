@@ -11,7 +11,8 @@ from fleet.model.fence_devices import FenceDevice
 from fleet.model.sample import SampleIn
 from fleet.services.fencing.recovery_forecast import Forecaster, pause_after
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.stage import METRICS, Stage, stage
+from tests.benchmarks.node_sample import METRICS
+from tests.benchmarks.stage import Stage, stage
 from tests.benchmarks.survival import fill_up
 from tests.servers import MariaDBServer
 from tests.support.ledger.fleet_setup import rows

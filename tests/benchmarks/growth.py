@@ -8,6 +8,7 @@ from contextlib import closing
 from fleet.ledger.checks import retention
 from fleet.ledger.nodes import load_history
 from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.history.usage import USAGE_SECONDS
 from fleet.model.cluster_config import ClusterConfig
 from fleet.services.runtime.reconciler import RETENTION_BACKLOG_SECONDS
 from tests.benchmarks.figures import Figure
@@ -21,7 +22,7 @@ from tests.support.scale.production_site import ProductionSite, production_site
 NODES = 1000
 GUESTS = 20
 USAGE_GUESTS = 10_000
-USAGE_PER_SECOND = 56  # of 200,000 guests
+LARGEST_FLEET_GUESTS = 200_000
 SWEEPS = 3
 LOAD_BUCKETS = load_history.KEPT_SECONDS // load_history.BUCKET_SECONDS
 SIZES = """
@@ -70,7 +71,13 @@ def measure() -> list[Figure]:
         _figure("a create and its delete", deleted - bare, NODES * GUESTS),
         _figure("a guest's usage events of a day", after_a_day - running, USAGE_GUESTS),
         Figure(name=f"database: a stored view of {NODES:,} equal nodes", value=base_bytes, unit="B"),
-        Figure(name="retention of usage events", value=usage_rate, unit="/s", at_least=USAGE_PER_SECOND),
+        Figure(name="retention of usage events", value=usage_rate, unit="/s"),
+        Figure(
+            name=f"retention of usage events / those that {LARGEST_FLEET_GUESTS:,} guests write meanwhile",
+            value=usage_rate / (LARGEST_FLEET_GUESTS / USAGE_SECONDS),
+            unit="",
+            at_least=1,
+        ),
         Figure(name="retention of operations, with their events and decisions", value=operations_rate, unit="/s"),
     ]
 

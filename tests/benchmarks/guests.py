@@ -29,7 +29,6 @@ IMAGE = "boot-sector"
 RATIO_MAX = 1.15
 AT_ONCE = 40
 AT_ONCE_RATIO_MAX = 1.3
-IDLE_PERCENT_MAX = 5
 IDLE_SECONDS = 65  # a node publishes every 60 s
 SETTLE_SECONDS = 10
 GROUP = 5  # guests created in sequence before switching to the other method
@@ -74,7 +73,7 @@ def guest_node(**settings: str) -> Iterator[LibvirtNode | None]:
 
 
 def idle_daemons(node: LibvirtNode) -> list[Figure]:
-    """Measure the resource use of the daemons on an empty node."""
+    """Measure the resource use of the daemons on an empty node. The bar is in `idle-node`."""
     time.sleep(SETTLE_SECONDS)
     pids = node.host.pids()
     spent = {name: ProcessorTime([psutil.Process(pids[name])]) for name in DAEMONS}
@@ -85,7 +84,6 @@ def idle_daemons(node: LibvirtNode) -> list[Figure]:
             name="idle libvirt node: both daemons, share of a core",
             value=sum(percent.values()),
             unit="%",
-            below=IDLE_PERCENT_MAX,
             detail=", ".join(f"{name} {value:.1f} %" for name, value in percent.items()),
         )
     ]

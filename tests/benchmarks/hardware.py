@@ -14,7 +14,7 @@ from fleet.model.supply import Supply
 from fleet.placement.cluster_view import ClusterView
 from tests.benchmarks.create_comparison import in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
-from tests.benchmarks.decisions import DECISIONS, NOW_US, SIZE, asked, records, timed
+from tests.benchmarks.decision_times import DECISIONS, NOW_US, SIZE, asked, records, timed
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import in_rotation
 from tests.benchmarks.stage import stage

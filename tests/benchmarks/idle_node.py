@@ -1,4 +1,4 @@
-"""The HTTP requests of an idle libvirt node: real daemons with a token, and real guests on an embedded host.
+"""The HTTP requests and processor time of an idle libvirt node: real daemons and guests on an embedded host.
 
 It needs almost no processor time, so other benchmarks can run while it counts.
 """
@@ -13,17 +13,21 @@ from pathlib import Path
 from threading import Event
 from typing import NamedTuple
 
+import psutil
+
 from fleet.client import Client
 from fleet.trial.embedded_hosts import machine
 from tests.benchmarks import direct_guests, guests
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET
+from tests.benchmarks.peer import FLEET, costs_and_ratio
+from tests.benchmarks.stage import ProcessorTime
 from tests.hypervisor.conftest import LibvirtHost
 from tests.libvirt_node import NETWORKS, NODE
 from tests.support.programs.releases import Release
 from tests.support.scale.production_site import START_SECONDS_MAX, Node, ProductionSite, production_site
 
 GUESTS = 3
+DAEMONS = ("worker", "resources")
 CALLS_PER_MINUTE_MAX = 4
 BODY = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
 
@@ -51,19 +55,22 @@ def counting(releases: Sequence[Release], schedule: Schedule) -> Iterator[Callab
         yield list
         return
     with ExitStack() as stack:
-        sites = [stack.enter_context(site_with_node(release, packages)).site for release in releases]
+        nodes = [stack.enter_context(site_with_node(release, packages)) for release in releases]
         counter = stack.enter_context(ThreadPoolExecutor(1))
         is_abandoned = Event()
         stack.callback(is_abandoned.set)
-        yield counter.submit(_count, sites, schedule, is_abandoned).result
+        yield counter.submit(_count, nodes, schedule, is_abandoned).result
 
 
-def _count(sites: Sequence[ProductionSite], schedule: Schedule, is_abandoned: Event) -> list[Figure]:
+def _count(nodes: Sequence[SiteWithNode], schedule: Schedule, is_abandoned: Event) -> list[Figure]:
+    sites = [node.site for node in nodes]
     is_abandoned.wait(schedule.settle_seconds)
+    clocks = {node.site.release.name: ProcessorTime(_daemons(node.host)) for node in nodes}
     before = [site.requests() for site in sites]
     began = time.monotonic()
     is_abandoned.wait(schedule.window_seconds)
     minutes = (time.monotonic() - began) / 60
+    percents = {name: [100 * clock.seconds() / (60 * minutes)] for name, clock in clocks.items()}
     requests = [site.requests() - earlier for site, earlier in zip(sites, before, strict=True)]
     figures = []
     for site, counted in zip(sites, requests, strict=True):
@@ -80,7 +87,16 @@ def _count(sites: Sequence[ProductionSite], schedule: Schedule, is_abandoned: Ev
                 detail=f"{counted.total()} in {schedule.window_seconds:g} s",
             )
         )
-    return figures
+    name = f"idle libvirt node with {GUESTS} guests, both daemons, share of a core"
+    return [*figures, *costs_and_ratio(name, percents, "%")]
+
+
+def _daemons(host: LibvirtHost) -> list[psutil.Process]:
+    modules = {f"daemons.{name}" for name in DAEMONS}
+    children = psutil.Process(host.pids()["init"]).children()
+    found = [child for child in children if modules.intersection(child.cmdline())]
+    assert len(found) == len(DAEMONS), children
+    return found
 
 
 @contextmanager
@@ -105,7 +121,7 @@ def site_with_node(release: Release, packages: Path) -> Iterator[SiteWithNode]:
         trust = ("env", f"SSL_CERT_FILE={site.certificate}")
         services = {
             site.folder / f"log/sf-{name}.log": [*trust, *release.daemon(name), "--config", str(site.node_config(node))]
-            for name in ("worker", "resources")
+            for name in DAEMONS
         }
         host = LibvirtHost(packages, site.folder / NODE, services)
         stack.callback(host.stop)

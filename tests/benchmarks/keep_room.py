@@ -14,7 +14,7 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.mix import SHAPES_MAX, Mix, Shape
 from fleet.placement.pipeline import decide_on
 from fleet.placement.recent_requests import PER_NAMESPACE_MAX, RecentRequest, RecentRequests
-from tests.benchmarks.decisions import MADE_UP, NOW_US, SIZE, inventory, records
+from tests.benchmarks.decision_times import MADE_UP, NOW_US, SIZE, inventory, records
 from tests.benchmarks.figures import Figure
 
 NODES = 10_000

@@ -1,11 +1,13 @@
 """The peer: the wheel of the previous release, whose daemons run in turns with today's."""
 
+import json
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+import subprocess
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from tests.benchmarks.figures import Figure
 from tests.support.programs.releases import TODAY, Release, installed
@@ -19,6 +21,7 @@ COST_RATIO_MAX = 1.10
 CREATE_RATIO_MAX = 1.05  # for mixed creates, and for a whole create
 # A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.
 TURNS_PER_ROUND = 8
+CALL_SECONDS_MAX = 900
 
 
 def peer_release() -> Release | None:
@@ -69,3 +72,19 @@ def costs_and_ratio(
     }
     ratios = [against_peer(name, costs[FLEET], costs[PEER], at_most)] if PEER in costs else []
     return [*costs.values(), *ratios]
+
+
+def results_in_turns(
+    releases: Sequence[Release], rounds: int, function: Callable[..., Any], *arguments: int
+) -> dict[str, list[Any]]:
+    """Call a function with the code of each release, each time in a new process. Its result passes through JSON.
+
+    The function's module may import only those names of fleet that the peer has too.
+    """
+    call = f"module.{function.__name__}(*{arguments})"
+    program = f"import json, {function.__module__} as module; print(json.dumps({call}))"
+    results: dict[str, list[Any]] = {release.name: [] for release in releases}
+    for release in in_rotation(releases, rounds):
+        printed = subprocess.check_output(release.python("-c", program), timeout=CALL_SECONDS_MAX)
+        results[release.name].append(json.loads(printed))
+    return results

@@ -21,6 +21,8 @@ def ready_daemon(command: Sequence[str], environment: Mapping[str, str]) -> Iter
             try:
                 while b"READY=1" not in systemd.recv(4096):
                     assert time.monotonic() - began < START_SECONDS_MAX, command
-                yield time.monotonic() - began
+                seconds = time.monotonic() - began
+                systemd.close()  # once the queue is full of unread messages, the daemon would block in its next one
+                yield seconds
             finally:
                 daemon.terminate()

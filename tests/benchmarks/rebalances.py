@@ -1,62 +1,38 @@
 """The rebalance planner alone: its time and memory, and how good a limited plan is."""
 
 import math
-import time
-from concurrent.futures import ProcessPoolExecutor
-from functools import cache
-from multiprocessing import get_context
-from pathlib import Path
-from random import Random
+import statistics
+from collections.abc import Sequence
 
-from fleet.model.request import PlacementRequest
-from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.rebalance import plan_rebalance
 from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET, costs_and_ratio, results_in_turns
+from tests.benchmarks.rebalance_times import timed_plan
 from tests.support.placement.balancing import COMPARISONS, descent, uneven_fleet
-from tests.support.placement.move_planning import World, request_for
-
-INSTANCES_PER_NODE = 10
+from tests.support.programs.releases import TODAY, Release
 
 
-@cache
-def _request(cpus: int, gb_per_cpu: int, app: int | None) -> PlacementRequest:
-    tags = {"app": str(app)}
-    rule = {"resource": "virtual_machine", "operator": "has_not", "tags": tags, "within": "rack"}
-    more = {} if app is None else {"tags": tags, "placement_rules": [rule]}
-    return request_for(cpus, cpus * gb_per_cpu * 1024, disk_gb=20, **more)
-
-
-def uneven(nodes: int) -> World:
-    """Half of the nodes hold all instances. Every tenth instance avoids the racks of about three others."""
-    random, world = Random(1), World()
-    for number in range(nodes):
-        cpus = random.choice((128, 192))
-        world.add_node(cpus, cpus * 6144, labels={"rack": f"r{number // 20}"})
-    for number in range(nodes * INSTANCES_PER_NODE):
-        app = random.randrange(nodes // 4) if random.random() < 0.1 else None
-        world.add(f"n{number % (nodes // 2)}", _request(random.choice((1, 2, 4, 8)), random.choice((2, 4, 8)), app))
-    return world
-
-
-def _plan(nodes: int) -> tuple[float, float, str]:
-    world = uneven(nodes)
-    frame, started = world.frame(), time.process_time()
-    plan = plan_rebalance(Layout(frame, world.residents.values()), min_gain_percent=20, max_moves=len(world.residents))
-    seconds = time.process_time() - started
-    peak_kb = int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
-    detail = f"{len(plan.moves):,} moves, imbalance {plan.imbalance_before:.1%} to {plan.imbalance_after:.1%}"
-    return seconds, peak_kb * 1024 / 10**6, detail
-
-
-def planner() -> list[Figure]:
-    with ProcessPoolExecutor(1, get_context("spawn")) as pool:  # a new process, so that its peak memory is the plan's
-        (seconds, peak_mb, detail), (large, _, large_detail) = pool.map(_plan, (1000, 10_000))
-    name, n_log_n = "rebalance plan, 1,000 nodes, 10,000 instances", round(10 * math.log(10_000, 1000), 1)
+def planner(releases: Sequence[Release], rounds: int) -> list[Figure]:
+    results = results_in_turns(releases, rounds, timed_plan, 1000)
+    seconds = {release: [result["seconds"] for result in own] for release, own in results.items()}
+    small = results[FLEET][0]
+    [large] = results_in_turns([TODAY], 1, timed_plan, 10_000)[FLEET]
+    name = "rebalance plan, 1,000 nodes, 10,000 instances"
     return [
-        Figure(name=name, value=seconds, unit="s", below=10, detail=detail),
-        Figure(name=f"{name}, peak memory", value=peak_mb, unit="MB", below=500),
-        Figure(name="rebalance plan, 10,000 nodes, 100,000 instances", value=large, unit="s", detail=large_detail),
-        Figure(name="rebalance plan, 10,000 against 1,000 nodes", value=large / seconds, unit="times", below=n_log_n),
+        *costs_and_ratio(name, seconds, "s"),
+        Figure(name=f"{name}, peak memory", value=small["peak_mb"], unit="MB", below=500, detail=small["summary"]),
+        Figure(
+            name="rebalance plan, 10,000 nodes, 100,000 instances",
+            value=large["seconds"],
+            unit="s",
+            detail=large["summary"],
+        ),
+        Figure(
+            name="rebalance plan, 10,000 against 1,000 nodes",
+            value=large["seconds"] / statistics.median(seconds[FLEET]),
+            unit="times",
+            below=round(10 * math.log(10_000, 1000), 1),  # n log n
+        ),
     ]
 
 

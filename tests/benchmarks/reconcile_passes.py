@@ -2,46 +2,38 @@
 
 from __future__ import annotations
 
-import statistics
-import threading
+import json
+import subprocess
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Sequence
 
-from fleet.ledger.checks.reconcile import PassReport, reconcile
-from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import START_SECONDS_MAX, Load, drive
+from tests.benchmarks.load import drive
+from tests.benchmarks.peer import costs_and_ratio, in_rotation
 from tests.benchmarks.stage import Stage, token_of
-from tests.servers import wait_until
+from tests.support.programs.releases import Release
 
 INSTANCES = 10_000
 FILL_ROUNDS_MAX = 60
 BUSY_CLIENTS = 4
-LEASE_SECONDS = 120
+BUSY_SECONDS = 2.0
+PASS_SECONDS_MAX = 120
+TURNS_PER_ROUND = 2
 
 
-def reconcile_pass(stage: Stage, passes: int) -> list[Figure]:
+def reconcile_pass(stage: Stage, releases: Sequence[Release], rounds: int) -> list[Figure]:
     """Seconds of a pass at `stage.nodes` nodes and at least `INSTANCES` instances, four clients creating meanwhile."""
+    seconds = defaultdict(list)
     with stage.service() as plane:
         token = token_of(plane.client())
         _fill(stage, plane.port, token)
-        quiet = _passes(stage, passes)
-        load: list[Load] = []
-        # Long enough for every pass; the passes wait for the clients to be under way.
-        busy = threading.Thread(
-            target=lambda: load.append(
-                drive(plane.port, token, clients=BUSY_CLIENTS, seconds=2.0 + 1.5 * passes, warm_s=0.5)
-            )
-        )
-        filled = instances_in(stage)
-        busy.start()
-        wait_until(lambda: instances_in(stage) > filled, seconds=START_SECONDS_MAX, what="the clients create")
-        reports = _passes(stage, passes)
-        busy.join(120)
-    seconds = statistics.median(report.seconds for report in reports)
-    alone = statistics.median(report.seconds for report in quiet)
-    drift = sum(len(report.corrections) for report in [*quiet, *reports])
-    detail = f"alone {alone:.2f} s; creates meanwhile {load[0] if load else '?'}; {drift} corrections"
+        for release in in_rotation(releases, rounds * TURNS_PER_ROUND):
+            seconds[release.name].append(_pass_seconds(release, plane, token))
     name = f"reconcile pass, {stage.nodes:,} nodes, {instances_in(stage):,} instances, creates going on"
-    return [Figure(name=name, value=seconds, unit="s", below=1.0, detail=detail)]
+    return costs_and_ratio(name, seconds, "s")
 
 
 def instances_in(stage: Stage) -> int:
@@ -58,10 +50,15 @@ def _fill(stage: Stage, port: int, token: str) -> None:
     raise AssertionError(f"only {instances_in(stage)} of {INSTANCES} instances after {FILL_ROUNDS_MAX} rounds")
 
 
-def _passes(stage: Stage, passes: int) -> list[PassReport]:
-    lease = leases.acquire(stage.database, "reconciler", "benchmark", LEASE_SECONDS)
-    assert lease is not None, "the lease is taken, although no reconciler was started"
-    config = cluster_config.load(stage.database)
-    reports = [reconcile(stage.database, lease, config) for _ in range(passes)]
-    leases.drop(stage.database, lease)
-    return reports
+def _pass_seconds(release: Release, plane: LocalControlPlane, token: str) -> float:
+    """The reconciler's own figure, which leaves out its start."""
+    command = [*release.daemon("reconciler"), "--config", str(plane.state / "config"), "--once"]
+    deadline = time.monotonic() + PASS_SECONDS_MAX
+    with tempfile.TemporaryFile() as output, subprocess.Popen(command, stdout=output) as reconciler:
+        while reconciler.poll() is None and time.monotonic() < deadline:
+            drive(plane.port, token, clients=BUSY_CLIENTS, seconds=BUSY_SECONDS, warm_s=0.0)
+        reconciler.kill()
+        assert reconciler.wait() == 0, command
+        output.seek(0)
+        report = json.load(output)
+    return float(report["duration"])

@@ -209,8 +209,8 @@ class Bench:
 
     def _without_servers(self) -> None:
         if "decide" in self._only:
-            self._measure(decisions.decide_alone)
-            self._measure(decisions.gpu_stage)
+            self._measure(lambda: decisions.decide_alone(self._releases(), self._pace[0]))
+            self._measure(lambda: decisions.gpu_stage(self._releases(), self._pace[0]))
         if "decide-resources" in self._only:
             self._measure(lambda: decisions.with_custom_resources(self._pace[0]))
         if "decide-hardware" in self._only:
@@ -218,7 +218,7 @@ class Bench:
         if "keep-room" in self._only:
             self._measure(keep_room.beside_best_fit)
         if "rebalance" in self._only:
-            self._measure(rebalances.planner)
+            self._measure(lambda: rebalances.planner(self._releases(), self._pace[0]))
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
             self._measure(rebalances.mixed_spreads)
@@ -282,16 +282,16 @@ class Bench:
     def _on(self, built: Stage) -> None:
         self._grow(built, 1000)
         if "creates-1000" in self._only:
-            self._measure(lambda: creates.one_client(built, self._pace, 10))
+            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
             self._profiled(built)
         if "reconcile" in self._only:
-            self._measure(lambda: reconcile_passes.reconcile_pass(built, self._pace[0]))
+            self._measure(lambda: reconcile_passes.reconcile_pass(built, self._releases(), self._pace[0]))
         if "creates-5000" in self._only:
             self._grow(built, 5000)
-            self._measure(lambda: creates.one_client(built, self._pace, 15))
+            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
         if "creates-10000" in self._only:
             self._grow(built, 10_000)
-            self._measure(lambda: creates.one_client(built, self._pace, 15))
+            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
             self._profiled(built)
 
     def _grow(self, built: Stage, nodes: int) -> None:

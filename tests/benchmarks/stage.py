@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -24,33 +25,8 @@ from fleet.model.hardware import HardwareOffer
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
+from tests.benchmarks.node_sample import METRICS
 from tests.servers import MariaDBServer
-
-METRICS: Mapping[str, Any] = {
-    "is_hypervisor": True,
-    "cpu_threads": 64,
-    "cpu_max": 64,
-    "cpu_schedulable": 62,
-    "cpu_max_per_instance": 64,
-    "cpu_load_1": 4.0,
-    "cpu_load_5": 4.0,
-    "cpu_load_15": 4.0,
-    "cpu_total_instance_vcpus": 0,
-    "cpu_foreign_vcpus": 0,
-    "memory_max": 262_144,
-    "memory_available": 250_000,
-    "memory_reserved_mb": 4096,
-    "memory_total_instance_actual": 0,
-    "memory_foreign_mb": 0,
-    "disk_total_gb": 4000,
-    "disk_free_gb": 3900,
-    "disk_reservation_gb": 20,
-    "disk_foreign_gb": 0,
-    "disk_busy_ms_per_second": 0.0,
-    "queue_waiting": 0,
-    "instances_total": 0,
-    "instances_active": 0,
-}
 
 
 @dataclass(slots=True)
@@ -166,4 +142,6 @@ class ProcessorTime:
         return self._used() - self._before
 
     def _used(self) -> float:
-        return sum(float(times.user + times.system) for times in (one.cpu_times() for one in self._processes))
+        """By the kernel's clock of each process. psutil counts in steps of 10 ms, too coarse for an idle daemon."""
+        clocks = [(~process.pid << 3) | 2 for process in self._processes]  # as clock_getcpuclockid(3) computes them
+        return sum(map(time.clock_gettime, clocks))

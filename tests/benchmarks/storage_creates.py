@@ -24,8 +24,9 @@ from tests.benchmarks.create_comparison import NAMESPACES, TENANTS, Measured, Va
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Bodies, mixed
+from tests.benchmarks.node_sample import METRICS
 from tests.benchmarks.peer import COST_RATIO_MAX, PEER, peer_release
-from tests.benchmarks.stage import METRICS, Stage, stage
+from tests.benchmarks.stage import Stage, stage
 from tests.servers import MariaDBServer
 
 LOCAL = "local disks"

@@ -7,7 +7,6 @@ import http.client
 import json
 import ssl
 import statistics
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -32,7 +31,7 @@ from fleet.services.monitoring import (
 )
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
-from tests.benchmarks.stage import token_of
+from tests.benchmarks.stage import ProcessorTime, token_of
 from tests.servers import HOST
 from tests.support.ledger import fleet_setup
 from tests.support.programs.releases import Release
@@ -239,11 +238,9 @@ def _viewer(site: ProductionSite, peer: Release | None = None) -> Iterator[Viewe
 
 
 def _milliseconds(pids: Sequence[int], work: Callable[[], object]) -> float:
-    """Processor time by the kernel's clock of each process. psutil counts in steps of 10 ms, which is a whole page."""
-    clocks = [(~pid << 3) | 2 for pid in pids]  # as clock_getcpuclockid(3) computes them
-    before = sum(map(time.clock_gettime, clocks))
+    spent = ProcessorTime([psutil.Process(pid) for pid in pids])
     work()
-    return (sum(map(time.clock_gettime, clocks)) - before) * 1000
+    return spent.seconds() * 1000
 
 
 def _largest_mb(viewer: Viewer) -> float:

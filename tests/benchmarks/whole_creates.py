@@ -10,7 +10,7 @@ import statistics
 import sys
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from fleet.client import Client
 from fleet.ledger.records.control_plane import cluster_config
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import BODY, Load
+from tests.benchmarks.load import BODY
 from tests.benchmarks.peer import (
     COST_RATIO_MAX,
     CREATE_RATIO_MAX,
@@ -29,6 +29,7 @@ from tests.benchmarks.peer import (
     PEER,
     against_peer,
     by_round,
+    costs_and_ratio,
     in_rotation,
     sites_with_fleets,
 )
@@ -118,13 +119,8 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
                 created = clients.run(clients.create, range(PER_TURN))
             with _turn(clients.site, turns["delete", name]):
                 clients.run(clients.delete, created)
-        database = variants[FLEET].site.database
-        execute(database, "CREATE TABLE starts (us BIGINT)")
-        execute(database, RECORD_STARTS)
         figures = [figure for name, clients in variants.items() for figure in _calls(name, clients)]
-        delays = Load(1, [row["us"] / 1e6 for row in rows(database, "SELECT us FROM starts")])
-    title = "idle worker: from an operation's row to its lease, p95"
-    figures.append(Figure(name=title, value=delays.percentile_ms(95), unit="ms", below=20))
+        figures += _lease_delays(variants, rounds)
     for kind in KINDS:
         costs = {}
         for name in variants:
@@ -195,6 +191,20 @@ def _summary(title: str, name: str, turns: Sequence[Turn]) -> tuple[Figure, Figu
         Figure(name=f"{title}s, {CLIENTS} clients: {name}", value=statistics.median(rates), unit="/s", rounds=rates),
         Figure(name=f"{title}, processor time: {name}", value=median_ms, unit="ms", detail=detail, rounds=costs_ms),
     )
+
+
+def _lease_delays(variants: Mapping[str, Clients], rounds: int) -> list[Figure]:
+    for clients in variants.values():
+        execute(clients.site.database, "CREATE TABLE starts (us BIGINT)")
+        execute(clients.site.database, RECORD_STARTS)
+    for name in in_rotation(list(variants), rounds * SINGLE_CREATES):
+        clients = variants[name]
+        clients.run(clients.delete, clients.run(clients.create, [0]))
+    delays_ms = {
+        name: [row["us"] / 1000 for row in rows(clients.site.database, "SELECT us FROM starts")]
+        for name, clients in variants.items()
+    }
+    return costs_and_ratio("idle worker: from an operation's row to its lease, p50", delays_ms, "ms")
 
 
 def _calls(name: str, clients: Clients) -> list[Figure]:

@@ -21,7 +21,7 @@ from fleet.placement.formats.record import STORED_NODES_MAX, encode_base, encode
 from fleet.placement.pipeline import decide
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
-from tests.benchmarks.decisions import NOW_US, records
+from tests.benchmarks.decision_times import NOW_US, records
 
 NODES = 10_000
 STORED_MAX = 16 * 1024

@@ -18,7 +18,7 @@ from fleet.placement.explain import counterfactuals, rehearsal
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.stage import Example, all_stages
-from tests.benchmarks.decisions import NOW_US, records
+from tests.benchmarks.decision_times import NOW_US, records
 from tests.documents import a_node
 from tests.unit.placement.decisions import request_of, view_of
 
