@@ -238,7 +238,8 @@ class InstanceSearch(Paging):
     search: str = Field(
         "",
         max_length=255,
-        description="a part of the name, an IP or MAC address or a part of one, or a uuid prefix of 8+ characters",
+        description="a part of the name, an IP or MAC address or a part of one, or a uuid prefix of 8+ characters; "
+        "it may follow `NAMESPACE/`",
     )
     tag: list[Annotated[str, Field(max_length=2000)]] = Field(
         [], max_length=TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"

@@ -45,6 +45,10 @@ def test_search_matches_parts_of_names_and_all_given_tags(db):
 
     assert found(search="wEB") == found(tags=[("role", "web")]) == {"Web-1", "web_2"}
     assert found(search="_") == {"web_2"}
+    owner = plan.instance.namespace
+    assert found(search=f"{owner.upper()}/web") == found(owner, search=f"{owner}/web") == {"Web-1", "web_2"}
+    assert found(search=f"{owner}/") == {"Web-1", "web_2", "db"}
+    assert found(search="other/web") == found("other", search=f"{owner}/web") == found(search="/web") == set()
     assert found(search=plan.instance.uuid[:8]) == {"db"}
     assert found(tags=[("role", None), ("canary", "")]) == {"Web-1"}
     assert found(search="%") == found("other", search="web") == found(search="db", tags=[("role", "web")]) == set()

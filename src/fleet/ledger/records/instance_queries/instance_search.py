@@ -40,6 +40,7 @@ _HAS_ADDRESS = """INSTR(LOWER(i.name), :address_text) > 0
 MATCHES = f"""
     [AND i.namespace = :namespace] [AND i.node_id = (SELECT id FROM nodes WHERE name = :node)] [AND i.name = :name]
     [AND {SHOWN_STATE} = :state] [AND i.state <> :hidden_state] [AND i.uuid IN :uuids]
+    [AND LOWER(i.namespace) = :searched_namespace]
     [AND ({_NAME_HAS_TEXT} OR INSTR(i.uuid, :uuid_prefix) = 1)] [AND ({_HAS_ADDRESS})]
     {each(_HAS_TAG, map(str, range(TAG_FILTERS_MAX)), " ")}
     [AND (i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))]
@@ -79,7 +80,9 @@ class InstanceFilters(TypedDict, total=False):
     node: str | None
     name: str | None
     uuids: Sequence[str]
-    search: str  # a part of the name or of an address, or at least the uuid's first eight characters; ignores case
+    # A part of the name or of an address, or at least the uuid's first eight characters. It ignores case, and may
+    # follow `NAMESPACE/`.
+    search: str
     tags: Sequence[tuple[str, str | None]]  # all must match; None matches any value
 
 
@@ -89,6 +92,9 @@ def selection_of(namespace: str | None, cursor: Position | None, filters: Record
     values["at"], values["uuid"] = cursor or (None, None)
     values["hidden_state"] = None if values["state"] else "deleted"
     text = filters.get("search", "").strip().lower()
+    values["searched_namespace"] = None
+    if "/" in text:
+        values["searched_namespace"], _, text = text.partition("/")
     values["search"] = text or None
     values["address_text"] = None
     if _ADDRESS_PART.fullmatch(text):
