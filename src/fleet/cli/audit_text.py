@@ -33,7 +33,7 @@ class AuditOptions(EventOptions):
         """Return the type and the id of `--object`. Each may be empty."""
         kind, _, key = self.target.partition(":")
         if kind and kind not in OBJECT_TYPES:
-            problem = f"--object {self.target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example node:hv1"
+            problem = f"--object {self.target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example instance:web"
             raise Misused(problem + suggestion(kind, OBJECT_TYPES))
         if kind == "claim" and key and not (is_uuid(key) or is_short_id(key)):
             raise Misused(f"--object {self.target!r}: {key!r} is not a uuid", "for all claims: --object claim")

@@ -54,8 +54,11 @@ def summary_of(instance: Mapping[str, Any], lines: Mapping[str, Any]) -> dict[st
 def _addresses(instance: Mapping[str, Any]) -> str:
     """The one for logging in comes first."""
     endpoint = endpoint_of(instance)
-    first = [] if endpoint is None else [str(endpoint)]
-    return ", ".join(dict.fromkeys([*first, *instance.get("addresses", ())]))
+    addresses = instance.get("addresses", ())
+    if endpoint is None:
+        return ", ".join(addresses)
+    others = [address for address in addresses if address != endpoint.address]
+    return ", ".join([str(endpoint), *others])
 
 
 def _disks(instance: Mapping[str, Any]) -> str:

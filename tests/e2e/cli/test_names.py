@@ -41,7 +41,9 @@ def answer_on_terminal(monkeypatch, answer):
 def test_own_namespace_comes_first(fleet):
     of_shop = reserve(fleet, "shop/web")
     reserve(fleet, "lab/web")
-    assert f"{of_shop} is running on n1, in namespace shop" in fleet("instance", "show", "web").err
+    refusal = fleet("instance", "show", "web").err
+    assert f"{of_shop} is running on n1, in namespace shop" in refusal
+    assert "write NAMESPACE/NAME" in refusal
 
     own = reserve(fleet, "web")
 

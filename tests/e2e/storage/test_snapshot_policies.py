@@ -100,3 +100,19 @@ def test_coverage_and_status_show_the_guest_that_is_left_out(served: Served, fle
     report = " ".join(fleet("status").out.split())
     assert "backups NO of the ledger: none yet" in report
     assert "guests - 0 of 2 saved on schedule, 1 uncovered, 1 waiting for a good snapshot" in report
+
+
+def test_coverage_is_in_natural_order_only_on_a_terminal(
+    served: Served, fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("web-2", "web-10"):
+        assert fleet("instance", "create", name, "--cpus=1", "--memory=64", "--disk=1").code == 0
+    with closing(Database(served.database_url)) as db:
+        execute(db, "UPDATE instances SET state = 'stopped'")  # the node has no worker
+
+    def names() -> list[str]:
+        return [word for word in fleet("snapshot", "coverage").out.split() if word.startswith("web-")]
+
+    assert names() == ["web-10", "web-2"]
+    monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 120)
+    assert names() == ["web-2", "web-10"]

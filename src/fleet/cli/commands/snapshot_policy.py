@@ -12,10 +12,10 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions
+from fleet.cli.sorting import SortOptions, natural_key
 from fleet.client import NotFound
 from fleet.client.routes import without_none
-from fleet.model.snapshot_coverage import Cover
+from fleet.model.snapshot_coverage import Cover, Coverage
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
@@ -92,6 +92,8 @@ def coverage(
     """List each guest with its last good snapshot, the uncovered ones first."""
     guests = cli.api.get_all("/snapshot-coverage", limit=order.rows_to_read(limit), namespace=namespace)
     rows = guests if cli.output.is_json else [_coverage_row(guest) for guest in guests]
+    if cli.output.is_for_terminal:
+        rows = sorted(rows, key=_urgency)
     cli.output.listing(order.ordered(cli.output, rows)[:limit], COVERAGE_COLUMNS, title="guests")
     if cli.output.is_human and any(guest["cover"] == Cover.NO_POLICY for guest in guests):
         note("to cover the guests without a policy: fleet snapshot policy set --every 24h --keep 7")
@@ -100,6 +102,12 @@ def coverage(
 def _coverage_row(guest: Mapping[str, Any]) -> dict[str, Any]:
     last_good = guest["last_good"] or {}
     return {**guest, "last_good": last_good.get("name"), "taken_at": last_good.get("taken_at")}
+
+
+def _urgency(row: Mapping[str, Any]) -> tuple[int, str, str, list[str | int]]:
+    """The API's order, except that web-2 comes before web-10."""
+    rank = list(Coverage).index(row["coverage"])
+    return rank, row["taken_at"] or "", row["namespace"], natural_key(row["name"])
 
 
 def _owner(policy: Mapping[str, Any]) -> str:
