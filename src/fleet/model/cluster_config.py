@@ -74,7 +74,7 @@ class ClusterConfig(ReservationKeys):
     )
     enforce_neighbour_rules: bool = key("false", FLAG, "creates and forks may not break the rules of other instances")
     claim_enforcement: str = key("advisory", one_of("advisory", "hard"), "whether a namespace may exceed its claim")
-    survive: str = key("none", one_of("none", "node"), "`node` keeps enough capacity free to lose any one node")
+    survive: str = key("none", one_of("none", "node"), "With `node`, fleet keeps room for the loss of any one node")
     admit_unsized_nodes: bool = key("false", FLAG, "admit without a capacity check on nodes that have no limits yet")
     dedicated_sleepy_nodes: bool = key("false", FLAG, "keep sleepy instances on the nodes of the sleepy pool")
     sleepy_overcommit_factor: Decimal = key(
