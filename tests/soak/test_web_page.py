@@ -161,6 +161,8 @@ def test_several_instances_are_migrated_and_saved(admin: As, page: Page) -> None
     page.toggle("Select all")
     act(page, "Migrate", "It is there already", "6 done.", Destination="hv2")
     assert {instance["node"] for instance in admin.get("/instances").json()["items"]} == {"hv2"}
+    page.toggle("web-0")
+    act(page, "Migrate", "Now on", "now on hv1")
     page.toggle("web-1")
     page.toggle("web-4")
     act(page, "Snapshot", "copied to the control plane", "2 done.")
@@ -450,6 +452,7 @@ def test_evacuation_needs_the_fence_and_states_the_loss(plane: LocalControlPlane
     page.visit("nodes/hv1")
     page.activate("Evacuate")
     page.sees("0 of 2 instances can move")
+    page.sees("the option “Restore” uses its snapshot nightly")
     page.toggle("Restore")
     page.sees("1 instance will go back by up to")
     assert [age.endswith(" old") for age in page.texts("[data-label=Snapshot]") if age] == [True]

@@ -107,7 +107,11 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.activate("Create")
 
         page.open_tab("Disks")
+        assert page.texts("[aria-label=Disks] [data-label=Name]") == ["root", "tmp"]
         page.activate("Grow")
+        page.sees("Resize store")
+        page.activate("Close")
+        page.run("$$('[aria-label=Disks] [data-label=Actions]').at(-1).querySelector('button').click()")
         page.fill("Size", "3G")
         page.sees("It fits.")
         page.activate("Apply")
@@ -128,7 +132,8 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.sees("The disk was added")
         assert [(disk.name, disk.pool) for disk in client.instances.get("store").data_disks] == [("logs", "bulk")]
         page.activate("Close")
-        page.activate("Move root disk")
+        page.activate("Move")
+        page.sees("Move disk root")
         page.fill("Pool", "bulk")
         page.sees("It fits.")
         page.activate("Move disk")

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.system
 def served(request, tmp_path_factory):
     with served_on(request, tmp_path_factory.mktemp("served"), workers=1) as running:
         running.node("n1")
+        running.node("n2")
         yield running
 
 
@@ -46,3 +47,21 @@ def test_policy_covers_all_guests_but_the_one_that_is_left_out(served, admin, pa
     page.activate("Remove")
     page.activate("Remove")
     page.sees("No policy.")
+
+
+def test_guests_are_counted_and_in_natural_order(served, admin, page):
+    admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
+    names = [f"web-{number}" for number in range(1, 31)]
+    for name in names:
+        request = {"namespace": "shop", "name": name, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
+        admin.post("/instances", request).raise_for_status()
+    with closing(Database(served.database_url)) as db:
+        execute(db, "UPDATE instances SET state = 'stopped'")  # the node has no worker
+    admin.call("PATCH", "/snapshot-policy?namespace=shop", {"every_seconds": 86400}).raise_for_status()
+    admin.call("PATCH", "/instances/web-30", {"snapshot_policy": "off"}).raise_for_status()
+    page.sign_in("system", served.admin_key)
+
+    page.visit("coverage?namespace=shop")
+
+    page.sees("1 uncovered, 29 waiting for a good snapshot.")
+    assert page.texts("[data-label=Guest] a") == ["web-30", *names[:-1]]

@@ -50,7 +50,7 @@ def test_list_that_is_too_long_says_so_and_continues(served: Served, admin: As, 
     page.visit("instances?sort=name")
     page.sees("too long to read and sort at once")
     assert page.texts(NAMES) == list("cdefg")
-    page.activate("Continue with the older")
+    page.activate("Continue with the rest")
 
     wait_for_first(page, "a")
     page.run("window.fetch = realFetch")
@@ -103,3 +103,25 @@ def test_one_search_finds_instances_addresses_and_nodes(served: Served, admin: A
     page.press("Enter")
 
     page.wait_for(f"location.hash === '#/instances/{exact}' && $('.hits').hidden")
+
+
+def test_admin_tells_the_namesakes_of_tenants_apart(served: Served, admin: As, page: Page, new_name: Names) -> None:
+    served.node(new_name("node"))
+    shop = new_name("shop")
+    wiki = new_name("wiki")
+    for namespace in (shop, wiki):
+        admin.post("/auth/namespaces", {"name": namespace}).raise_for_status()
+    _, wanted = reserve(admin, shop, "a-db", "db")
+    reserve(admin, wiki, "db")
+    page.sign_in("system", served.admin_key)
+    page.visit("images")  # not the view of an earlier test
+    page.activate("Menu")
+    page.run("$('#search input').focus()")
+
+    page.send("Input.insertText", text=f"{shop}/db")
+    page.press("Enter")
+
+    page.wait_for(f"location.hash === '#/instances/{wanted}' && $('main h1')?.innerText === '{shop}/db'")
+    page.activate("Delete")
+    page.sees(f"Delete {shop}/db")
+    page.press("Escape")

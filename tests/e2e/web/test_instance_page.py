@@ -98,6 +98,44 @@ def test_rules_are_added_and_removed_without_json(admin: As, page: Page, uuid: s
     assert not stored["affinity"]
 
 
+def test_refused_rule_is_in_the_words_of_the_form_and_in_view(admin: As, page: Page, uuid: str) -> None:
+    page.resize(390, 500)
+    page.visit(f"instances/{uuid}?tab=placement")
+    page.activate("Change rules")
+    page.activate("Add rule")
+    page.run("$('.rule-lines select').value = 'only on a node labelled'")
+    page.send("Input.insertText", text="disk=none")
+    page.sees("Rule 1 does not hold")
+    page.sees("tick “Force it” to go ahead")
+
+    page.run("$('dialog [type=submit]').click()")
+
+    page.wait_for("$('.notice.bad').getBoundingClientRect().bottom <= $('dialog footer').getBoundingClientRect().top")
+    page.toggle("Force it")
+    page.wait_for("$('dialog .notice.warn')?.innerText.startsWith('Rule 1 does not hold')")
+    page.press("Escape")
+    page.resize(390)
+
+
+def test_use_is_measured_against_the_size_before_a_pending_resize(page: Page) -> None:
+    page.sees("Sign in")
+    pending = {"current": {"cpus": 2, "memory_mb": 2048}}
+    guest = {"cpus": 4, "memory_mb": 4096, "pending_resize": pending, "use": {"cpu_use": 1, "memory_mb": 1024}}
+
+    texts = f"[module.cpuUse, module.memoryUse].map((draw) => draw({json.dumps(guest)})[0].textContent)"
+
+    assert in_module(page, "ui/guest-figures.js", texts) == ["50 % of 2 vCPUs", "1 of 2 GiB"]
+
+
+def test_address_has_its_forwarded_ports(admin: As, page: Page, uuid: str) -> None:
+    forwarded = {"addresses": ["127.0.0.1"], "ports": {"80": "127.0.0.1:44705"}}
+    guest = admin.get(f"/instances/{uuid}").json() | forwarded
+
+    card = in_module(page, "ui/access.js", f"module.accessCard({json.dumps(guest)}).textContent")
+
+    assert "port 80 at 127.0.0.1:44705" in card
+
+
 def test_json_and_sentences_edit_the_same_rules(page: Page, uuid: str) -> None:
     page.visit(f"instances/{uuid}?tab=placement")
     page.activate("Change rules")

@@ -19,6 +19,9 @@ def test_summaries_name_no_stage_and_no_code(served: Served, page: Page) -> None
         "out_of_capacity; 0 of 3 nodes fit: 2 resources (not enough licence), 1 is its current node": (
             "None of the 3 nodes fits (ruled out: 2 because there is not enough licence, 1 is its current node)"
         ),
+        "0 of 5 nodes fit: 5 resources (pool bulk is missing on 5)": (
+            "None of the 5 nodes fits (ruled out: 5 because pool bulk is missing)"
+        ),
         "node hv1 is not eligible: cordoned (an operator cordoned the node), at stage scheduling_state": (
             "Node hv1 cannot take it: an operator cordoned the node"
         ),

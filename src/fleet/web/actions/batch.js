@@ -39,6 +39,8 @@ const VERBS = {
     effect: () => el("p", "Running guests keep running."),
     isNeedless: (instance, body) => Boolean(body.node) && instance.node === body.node,
     note: (instance, body) => body.node && instance.node === body.node && "It is there already.",
+    nodeHeading: "Now on",
+    outcome: ({ node }) => `now on ${node}`,
   },
   snapshot: {
     route: "POST /instances/{uuid}/snapshots",
@@ -55,6 +57,7 @@ const VERBS = {
 };
 
 const nameCell = ({ uuid, name, namespace }) => [instanceLink(uuid, name), session?.admin && el("small", namespace)];
+const nodeCell = ({ node, node_missing: isMissing }) => el("div.row", node, isMissing && badge("node missing", "bad"));
 
 /** Return the row of one instance: `state` is that of its operation, or else "refused" or "no answer". */
 async function attempt(instance, send) {
@@ -78,7 +81,7 @@ async function attemptAll(instances, send, report) {
   return rows;
 }
 
-function results(rows) {
+function results(rows, outcome) {
   const byState = Map.groupBy(rows, ({ state }) => (UNFINISHED.includes(state) ? "in progress" : state));
   const isBusy = byState.has("in progress");
   const isFlawless = rows.every(({ state }) => state === "done");
@@ -88,8 +91,10 @@ function results(rows) {
     notice(isBusy ? "busy" : isFlawless ? "good" : "bad", sentence(counts.join(", "))),
     table(rows, (row) => row.instance.uuid, {
       Instance: (row) => nameCell(row.instance),
-      Result: ({ state, error, warnings = [] }) => [
+      Result: ({ state, error, node, warnings = [] }) => [
         state === "no answer" ? badge(state, "warn") : workBadge(state),
+        state === "pending" && el("small", "waiting for the node"),
+        state === "done" && node && outcome && el("small", outcome({ node })),
         state !== "done" && error && el("small.bad", withCode(sentence(error))),
         warnings.map((text) => el("small.warn", withCode(sentence(text)))),
       ],
@@ -99,29 +104,29 @@ function results(rows) {
 }
 
 /** The unfinished operations take turns, so that a large selection makes no more requests than a small one. */
-function follow(rows) {
+function follow(rows, outcome) {
   let round = 0;
   async function load() {
     round++;
     const unfinished = rows.filter(({ state }) => UNFINISHED.includes(state));
     const due = unfinished.toSorted((a, b) => (a.round ?? 0) - (b.round ?? 0)).slice(0, FOLLOWED_AT_ONCE);
     const update = async (row) => {
-      const { state, error, warnings = [] } = await get(`/operations/${row.operation}`);
-      Object.assign(row, { state, error, round, warnings: [...new Set([...row.warnings, ...warnings])] });
+      const { state, error, node, warnings = [] } = await get(`/operations/${row.operation}`);
+      Object.assign(row, { state, error, node, round, warnings: [...new Set([...row.warnings, ...warnings])] });
     };
     await Promise.all(due.map(update));
-    return results(rows);
+    return results(rows, outcome);
   }
   return live(load, { seconds: 1 });
 }
 
 function openDialog(verb, selection) {
-  const { fields, danger, effect, note, send, isNeedless } = VERBS[verb];
+  const { fields, danger, effect, note, send, isNeedless, nodeHeading = "Node", outcome } = VERBS[verb];
   const instances = selection.items;
   const title = `${heading(verb)} ${counted(instances.length, "instance")}`;
   const columns = (body) => {
     const noteOn = (instance) => note?.(instance, body);
-    return { Instance: nameCell, Node: ({ node }) => node, Note: instances.some(noteOn) && noteOn };
+    return { Instance: nameCell, [nodeHeading]: nodeCell, Note: instances.some(noteOn) && noteOn };
   };
   openAction({
     title,
@@ -136,7 +141,7 @@ function openDialog(verb, selection) {
       const rows = await attemptAll(instances, sendIfNeeded, report);
       // The others stay selected for another try.
       for (const { instance, error } of rows) if (!error) selection.remove(instance.uuid);
-      return follow(rows);
+      return follow(rows, outcome);
     },
   });
 }

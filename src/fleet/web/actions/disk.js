@@ -1,13 +1,14 @@
 // Adds, grows, moves and removes the disks of an instance.
 
 import { idempotentPost, may, post, request } from "../lib/api.js";
-import { devicePath } from "../lib/disks.js";
+import { ROOT, devicePath } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
 import { amount } from "../lib/format.js";
 import { DISK, FLAG } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { copyable, notice, warningsOf } from "../ui/widgets.js";
+import { openResize } from "./instance.js";
 import { actionButton } from "./offer.js";
 
 const DATA_DISKS_MAX = 8;
@@ -75,12 +76,6 @@ const remove = ({ uuid, name, state }, disk) => ({
   run: async () => follow(await request("DELETE", `/instances/${uuid}/disks/${disk.name}`), "the removal"),
 });
 
-export function moveRootButton(instance) {
-  const open = () => openAction(move(instance, { name: "root", pool: instance.pool }));
-  const isOffered = instance.disk_gb > 0 && may("POST /instances/{uuid}/disks/{name}/move");
-  return isOffered && actionButton(instance, "move_disk", "Move root disk", open);
-}
-
 export const addDiskButton = (instance) =>
   instance.data_disks.length < DATA_DISKS_MAX &&
   may("POST /instances/{uuid}/disks") &&
@@ -89,9 +84,14 @@ export const addDiskButton = (instance) =>
 export function diskActions(instance, disk) {
   const offer = (action, text, dialog, kind = "plain") =>
     actionButton(instance, action, text, () => openAction(dialog(instance, disk)), kind);
+  const moveButton = may("POST /instances/{uuid}/disks/{name}/move") && offer("move_disk", "Move", move);
+  if (disk.name === ROOT) {
+    const growButton = actionButton(instance, "resize", "Grow", () => openResize(instance), "plain");
+    return [may("POST /instances/{uuid}/resize") && growButton, moveButton];
+  }
   return [
     may("PATCH /instances/{uuid}/disks/{name}") && offer("resize_disk", "Grow", grow),
-    may("POST /instances/{uuid}/disks/{name}/move") && offer("move_disk", "Move", move),
+    moveButton,
     may("DELETE /instances/{uuid}/disks/{name}") && offer("remove_disk", "Remove", remove, "plain.danger"),
   ];
 }

@@ -9,7 +9,7 @@ import { listed } from "../sentences/phrases.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { grouped } from "../ui/field.js";
 import { followOperation } from "../ui/operation.js";
-import { notice, warningsOf } from "../ui/widgets.js";
+import { notice, qualifiedName, warningsOf } from "../ui/widgets.js";
 import { clearedHardware, hardwareFields } from "./hardware.js";
 import { actionButton } from "./offer.js";
 import { previewPlacement, remedies } from "./placement.js";
@@ -193,11 +193,13 @@ const remove = ({ uuid, origin, external, state }) => ({
 
 function openDialog(instance, verb, dialog) {
   const run = async (body) => followOperation(await post(`/instances/${instance.uuid}/${verb}`, body));
-  const defaults = { title: `${heading(verb)} ${instance.name}`, confirm: heading(verb), refused: remedies, run };
+  const title = `${heading(verb)} ${qualifiedName(instance)}`;
+  const defaults = { title, confirm: heading(verb), refused: remedies, run };
   return openAction({ ...defaults, ...dialog(instance) });
 }
 
 export const openStop = (instance) => openDialog(instance, "stop", stop);
+export const openResize = (instance) => openDialog(instance, "resize", resize);
 
 export function instanceActions(instance) {
   const { state } = instance;

@@ -1,6 +1,6 @@
 // The dialogs that change an instance in place.
 
-import { may, request, session } from "../lib/api.js";
+import { Problem, may, request, session } from "../lib/api.js";
 import { changedKeys, differs, unlessEmpty } from "../lib/changes.js";
 import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, NOTES, PAIRS, RESTART } from "../lib/types.js";
@@ -36,9 +36,26 @@ const FORCE = { name: "force", label: "Force it if it breaks a constraint", type
 // A dialog sends only what the user has changed, so that the changes of others since it opened stay.
 const replaced = (old, value) => (differs(old, value) ? (value ?? null) : undefined);
 
+/** The service names a rule by its index in the request, and advises a flag of the command line. */
+const inFormWords = (text) =>
+  text
+    .replace(/placement_rules\[(\d+)\]/g, (_, index) => `rule ${Number(index) + 1}`)
+    .replace("go ahead with --force", "tick “Force it” to go ahead")
+    .replace(/^rule /, "Rule ");
+
+async function sendUpdate(uuid, body) {
+  try {
+    const answer = await request("PATCH", `/instances/${uuid}`, body);
+    return { ...answer, warnings: answer.warnings.map(inFormWords) };
+  } catch (error) {
+    if (error instanceof Problem) error.message = inFormWords(error.message);
+    throw error;
+  }
+}
+
 /** The preview and the submission of a dialog. `bodyOf` turns what was typed into the update. */
 function sender({ uuid }, bodyOf) {
-  const send = (typed, more) => request("PATCH", `/instances/${uuid}`, { ...bodyOf(typed), ...more });
+  const send = (typed, more) => sendUpdate(uuid, { ...bodyOf(typed), ...more });
   return {
     async preview(typed) {
       const answer = await send(typed, { dry_run: true });

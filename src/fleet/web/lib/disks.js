@@ -1,6 +1,14 @@
-// The form field for `data_disks`: one disk per line, in the syntax of `--data-disk`.
+// The disks of an instance. The form field for `data_disks` has one disk per line, in the syntax of `--data-disk`.
 
 import { DISK } from "./types.js";
+
+export const ROOT = "root";
+
+/** The root disk in the form of a data disk, if there is one, and then the data disks. */
+export function disksOf({ disk_gb: rootGb, pool, data_disks: dataDisks }) {
+  const root = { name: ROOT, size_gb: rootGb, pool, snapshot: true };
+  return rootGb > 0 ? [root, ...dataDisks] : dataDisks;
+}
 
 export const devicePath = (name, isOnSata) => `/dev/disk/by-id/${isOnSata ? "ata-QEMU_HARDDISK_" : "virtio-"}${name}`;
 

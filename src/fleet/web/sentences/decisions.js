@@ -32,9 +32,9 @@ export const reasonWords = (stage, reason) => stageNamed(stage)?.reasons[reason]
 function noneFits(_clause, total, counts) {
   const plain = counts.replace(/(?<=^|, )(\d+) (\w+)(?: \(([^)]*)\))?(?=$|, )/g, (text, count, stage, detail) => {
     if (!stageNamed(stage)) return text;
-    return detail
-      ? `${count} because ${detail.replace(/^not enough/, "there is $&")}`
-      : `${count} ${stageWords(stage)}`;
+    if (!detail) return `${count} ${stageWords(stage)}`;
+    const cause = detail.replace(/^not enough/, "there is $&").replace(new RegExp(`^([^,]*) on ${count}$`), "$1");
+    return `${count} because ${cause}`;
   });
   const verdict = total === "1" ? "the only node does not fit" : `none of the ${total} nodes fits`;
   return `${verdict} (ruled out: ${plain})`;

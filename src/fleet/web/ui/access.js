@@ -11,7 +11,8 @@ const soft = (text) => el("p.soft", text);
 
 function addressLines(instance) {
   const addresses = addressesOf(instance);
-  if (addresses.length) return addresses.map((address) => el("p", copyable(address)));
+  const forwarded = Object.entries(instance.ports).map(([port, at]) => el("p.soft", `port ${port} at `, copyable(at)));
+  if (addresses.length) return [addresses.map((address) => el("p", copyable(address))), forwarded];
   return soft(instance.state === "running" ? "The guest has reported none." : "None.");
 }
 

@@ -76,6 +76,8 @@ export class Form {
     const warnings = () => [...parts()].map((part) => part.textContent);
     const seen = warnings();
     const hasSucceeded = await this.#showPreview(this.#begin(true));
+    // In a long dialog, the reason for the refusal is below the fields.
+    if (!hasSucceeded) this.output.scrollIntoView({ block: "nearest" });
     // Without an edit, this may be a repeat of the Enter that has opened the dialog.
     if (!hasSucceeded || !this.#isEdited || !this.element.checkVisibility()) return false;
     if (warnings().every((warning) => seen.includes(warning))) return true;

@@ -55,16 +55,23 @@ export const snapshotReader = () =>
     renewMs: 10_000,
   });
 
+/** Until its next start, a resized guest may still have its old size. */
+const sizeNow = (instance) => ({ ...instance, ...instance.pending_resize?.current });
+
 /** QEMU's own threads count too, so the measured use can exceed the size. */
-export const cpuShare = ({ cpus, use }) => (Number.isFinite(use?.cpu_use) ? Math.min(use.cpu_use / cpus, 1) : null);
+export function cpuShare(instance) {
+  const { cpus, use } = sizeNow(instance);
+  return Number.isFinite(use?.cpu_use) ? Math.min(use.cpu_use / cpus, 1) : null;
+}
 
 export function cpuUse(instance) {
   const share = cpuShare(instance);
-  const size = counted(instance.cpus, "vCPU");
+  const size = counted(sizeNow(instance).cpus, "vCPU");
   return share === null ? el("small", size) : [el("small", `${percent(share)} of ${size}`), meter(share, 1)];
 }
 
-export function memoryUse({ memory_mb: sizeMb, use }) {
+export function memoryUse(instance) {
+  const { memory_mb: sizeMb, use } = sizeNow(instance);
   const size = amount(sizeMb, "memory_mb");
   if (!Number.isFinite(use?.memory_mb)) return el("small", size);
   // The host's figure includes QEMU's own memory and the guest's cache, so a full bar is no trouble.

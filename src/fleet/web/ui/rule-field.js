@@ -160,6 +160,18 @@ const AFFINITY = {
 };
 
 export const ruleFields = ({ placement_rules: rules, affinity } = {}) => [
-  { name: "placement_rules", label: "Rules", type: RULES, value: rules },
-  { name: "affinity", label: "Affinity", type: AFFINITY, value: affinity },
+  {
+    name: "placement_rules",
+    label: "Rules",
+    type: RULES,
+    value: rules,
+    hint: "For node labels, and for the neighbours on a node or in a group of nodes, such as a rack.",
+  },
+  {
+    name: "affinity",
+    label: "Affinity",
+    type: AFFINITY,
+    value: affinity,
+    hint: "For the neighbours on its node. It can be a mere preference.",
+  },
 ];

@@ -67,20 +67,20 @@ function pager(page, total) {
 
 function restNotice(cursor) {
   const { path, query } = route();
-  const older = link("Continue with the older entries", path, { ...query, after: cursor, page: "" });
+  const older = link("Continue with the rest", path, { ...query, after: cursor, page: "" });
   return notice("warn", el("p", "This list is too long to read and sort at once. Use a filter. ", older, "."));
 }
 
 /**
  * `load({cursor, limit}, query)` returns a page of the API, and `draw(rows)` a table. Each of `orders` has a `name`,
  * the heading of its `column`, `value(item)` and optionally `largestFirst`. The first is the default, and breaks ties.
- * An order with `complete(items)` needs figures that the items lack.
+ * An order with `complete(items)` needs figures that the items lack. `lead(items)` sums up a whole list above it.
  */
-export function sortedList({ load, draw, orders, none }) {
+export function sortedList({ load, draw, orders, none, lead, seconds }) {
   async function content() {
     const { query } = route();
     const { items, rest } = await readAll(load, query);
-    region.seconds = items.length > ROWS ? POLL_SECONDS.longer : POLL_SECONDS.onePage;
+    region.seconds = seconds ?? (items.length > ROWS ? POLL_SECONDS.longer : POLL_SECONDS.onePage);
     if (!items.length) return rest ? restNotice(rest) : empty(none);
     const order = chosenOrder(orders, query.sort);
     const byDefault = sortedBy(items, orders[0].value);
@@ -88,7 +88,11 @@ export function sortedList({ load, draw, orders, none }) {
     const pages = Math.ceil(items.length / ROWS);
     const page = Math.min(Math.max(parseInt(query.page) || 1, 1), pages);
     const table = draw(sorted.slice((page - 1) * ROWS, page * ROWS));
-    return [rest && restNotice(rest), addSortButtons(table, orders, order), pages > 1 && pager(page, items.length)];
+    return [
+      rest ? restNotice(rest) : !query.after && lead?.(items),
+      addSortButtons(table, orders, order),
+      pages > 1 && pager(page, items.length),
+    ];
   }
   const region = live(content);
   return region;

@@ -1,6 +1,6 @@
 // Small parts that all views share.
 
-import { may } from "../lib/api.js";
+import { may, session } from "../lib/api.js";
 import { el, nodesOf, withCode } from "../lib/dom.js";
 import { amount, counted, duration, pairTexts, sentence } from "../lib/format.js";
 import { href } from "../lib/route.js";
@@ -26,6 +26,9 @@ export const button = (text, onclick, kind = "") =>
   el(`button.${kind}`, { type: "button", key: text, onclick }, withCode(text));
 
 export const instanceLink = (uuid, name) => uuid && link(name || uuid.slice(0, 8), `instances/${uuid}`);
+/** Two tenants may each have a `db`, so the admin sees whose it is, in the form that commands take. */
+export const qualifiedName = ({ namespace, name }) =>
+  session?.admin && namespace !== session.namespace ? `${namespace}/${name}` : name;
 export const namespaceLink = (name) => link(name, `namespaces/${name}`);
 
 export function when(iso) {

@@ -3,12 +3,21 @@
 import { mayChangePolicies, policyButtons, setPolicyButton } from "../actions/snapshot-policy.js";
 import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
+import { amount } from "../lib/format.js";
 import { TIME } from "../lib/types.js";
 import { filterBar, pagedList } from "../ui/list.js";
+import { sortedList } from "../ui/sorted-list.js";
 import { badge, instanceLink, link, namespaceLink, pageHeader, section, table, when } from "../ui/widgets.js";
 
 const POLL_SECONDS = 15; // The API sorts all guests for each page.
-const TONES = { uncovered: "bad", overdue: "bad", waiting: "warn", covered: "good" };
+/** The worst comes first. `words` follow a number of guests. */
+const COVERAGES = {
+  uncovered: { tone: "bad", words: "uncovered" },
+  overdue: { tone: "bad", words: "overdue" },
+  waiting: { tone: "warn", words: "waiting for a good snapshot" },
+  covered: { tone: "good", words: "covered" },
+  no_disk: { tone: "", words: "without a disk" },
+};
 const COVERS = {
   schedule: "its own schedule",
   namespace_policy: "the namespace's policy",
@@ -31,11 +40,26 @@ const policyTable = (policies) =>
 const guestTable = (guests) =>
   table(guests, (guest) => guest.uuid, {
     Guest: ({ uuid, name, namespace }) => [instanceLink(uuid, name), session.admin && el("small", namespace)],
-    Coverage: ({ coverage }) => badge(coverage.replace("_", " "), TONES[coverage] ?? ""),
+    Coverage: ({ coverage }) => badge(coverage.replace("_", " "), COVERAGES[coverage]?.tone ?? ""),
     "Saved by": ({ cover }) => COVERS[cover] ?? cover,
     "Last good snapshot": ({ last_good: last }) =>
       last ? [link(last.name, `snapshots/${last.uuid}`), el("small", when(last.taken_at))] : "none",
   });
+
+function totals(guests) {
+  const groups = Object.groupBy(guests, (guest) => guest.coverage);
+  const present = Object.entries(COVERAGES).filter(([coverage]) => groups[coverage]);
+  const counts = present.map(([coverage, { words }]) => `${amount(groups[coverage].length)} ${words}`);
+  return el("p.soft.lead", `${counts.join(", ")}.`);
+}
+
+const savedAt = ({ last_good: last }) => Date.parse(last?.taken_at) || 0;
+
+/** The API's order, except that web-2 comes before web-10. The numbers in a text are compared by their value. */
+function urgency(guest) {
+  const rank = Object.keys(COVERAGES).indexOf(guest.coverage);
+  return `${rank} ${savedAt(guest)} ${guest.namespace} ${guest.name}`;
+}
 
 export function coverageView() {
   const policies = pagedList({
@@ -44,9 +68,15 @@ export function coverageView() {
     draw: policyTable,
     none: "No policy. Only instances with a schedule of their own get snapshots.",
   });
-  const guests = pagedList({
-    load: (cursor, { namespace }) => get("/snapshot-coverage", { limit: 25, cursor, namespace }),
+  const guests = sortedList({
+    load: (paging, { namespace }) => get("/snapshot-coverage", { ...paging, namespace }),
+    lead: totals,
     draw: guestTable,
+    orders: [
+      { name: "coverage", column: "Coverage", value: urgency },
+      { name: "name", column: "Guest", value: ({ name }) => name },
+      { name: "snapshot", column: "Last good snapshot", value: savedAt },
+    ],
     none: "No guests.",
     seconds: POLL_SECONDS,
   });

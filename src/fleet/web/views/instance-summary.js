@@ -2,6 +2,7 @@
 
 import { notesButton } from "../actions/update.js";
 import { pendingHardware } from "../actions/virtual-hardware.js";
+import { disksOf } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
 import { amount, size } from "../lib/format.js";
 import { TIME } from "../lib/types.js";
@@ -24,9 +25,9 @@ function schedule({ snapshot_every_seconds: seconds, snapshot_keep: keep, snapsh
   return use === "off" ? "left out of the policy" : POLICIES[saved?.cover];
 }
 
-function disks({ external, disk_gb: rootGb, data_disks: dataDisks }) {
-  const all = [{ name: "root", size_gb: rootGb }, ...dataDisks].filter((disk) => disk.size_gb > 0);
-  return !external && all.map((disk) => `${disk.name}\u00a0${amount(disk.size_gb, "disk_gb")}`).join(", ");
+function disks(instance) {
+  const sizes = disksOf(instance).map((disk) => `${disk.name}\u00a0${amount(disk.size_gb, "disk_gb")}`);
+  return !instance.external && sizes.join(", ");
 }
 
 const overview = (instance, nameOfNetwork) =>

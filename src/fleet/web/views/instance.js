@@ -17,7 +17,7 @@ import { operationTable } from "../ui/operation.js";
 import { serialConsole } from "../ui/serial.js";
 import { stateBadges, stateNotice } from "../ui/state.js";
 import { chosenTab, tabBar } from "../ui/tabs.js";
-import { badge, jsonFold, link, notice, pageHeader, section, when } from "../ui/widgets.js";
+import { badge, jsonFold, link, notice, pageHeader, qualifiedName, section, when } from "../ui/widgets.js";
 import { instanceDisks } from "./disks.js";
 import { instanceDrives } from "./drives.js";
 import { instanceDetails } from "./instance-details.js";
@@ -97,7 +97,7 @@ export function instanceView(id) {
     ];
     const tabs = tabsOf(instance, operations.items, { withFigures, nameOfNetwork });
     return [
-      pageHeader(instance.name, badges, instanceActions(instance)),
+      pageHeader(qualifiedName(instance), badges, instanceActions(instance)),
       stateNotice(instance),
       instance.error && notice("bad", sentence(instance.error)),
       instance.waiting && waitingNotice(instance.waiting),

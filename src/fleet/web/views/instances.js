@@ -11,7 +11,18 @@ import { filterBar } from "../ui/list.js";
 import { RowSelection } from "../ui/selection.js";
 import { sortedList } from "../ui/sorted-list.js";
 import { stateBadges } from "../ui/state.js";
-import { button, chips, copyable, instanceLink, link, nodeLink, pageHeader, table, when } from "../ui/widgets.js";
+import {
+  button,
+  chips,
+  copyable,
+  instanceLink,
+  link,
+  nodeLink,
+  pageHeader,
+  qualifiedName,
+  table,
+  when,
+} from "../ui/widgets.js";
 
 const ADDRESSES_SHOWN = 2;
 const STATES = [
@@ -47,7 +58,7 @@ function addressCell(instance) {
 /** A few instances, for half of a page. */
 export const briefInstanceTable = (instances) =>
   table(instances, uuidOf, {
-    Name: (instance) => nameCell(instance, size(instance)),
+    Name: (instance) => nameCell({ ...instance, name: qualifiedName(instance) }, size(instance)),
     State: stateCell,
     Node: ({ node }) => nodeLink(node),
     Created: (instance) => when(instance.created_at),

@@ -14,7 +14,8 @@ const INSTANCES_READ = 100;
 const SHOWN = { instances: 8, nodes: 4 };
 const LABEL = "Find an instance, node or address";
 
-// A hit has a `name`, its `addresses`, its `state`, a `note`, and the `path` of its page.
+// A hit has a `name`, its `addresses`, its `state`, a `note`, and the `path` of its page. An instance also has a
+// `fullName`, with its namespace.
 
 const contains = (text, part) => text.toLowerCase().includes(part.toLowerCase());
 
@@ -22,6 +23,7 @@ async function instanceHits(text) {
   const { items, next_cursor: next } = await get("/instances", { search: text, limit: INSTANCES_READ });
   const hits = items.map((instance) => ({
     name: instance.name,
+    fullName: `${instance.namespace}/${instance.name}`,
     addresses: addressesOf(instance),
     state: instance.state,
     note: [instance.namespace, instance.node].filter(Boolean).join(" on "),
@@ -54,7 +56,8 @@ function hitLink({ name, addresses, state, note, path }, text) {
 /** An exact match comes first, so that Enter opens it: web-1 is also a part of web-10. */
 async function results(text) {
   const [instances, nodes] = await Promise.all([instanceHits(text), nodeHits(text)]);
-  const isExact = ({ name, addresses }) => [name, ...addresses].some((one) => one.toLowerCase() === text.toLowerCase());
+  const isExact = ({ name, fullName = name, addresses }) =>
+    [name, fullName, ...addresses].some((one) => one.toLowerCase() === text.toLowerCase());
   const exactFirst = (hits) => sortedBy(hits, (hit) => (isExact(hit) ? 0 : 1));
   const best = ({ hits }, count) => exactFirst(sortedBy(hits, ({ name }) => name)).slice(0, count);
   const hits = exactFirst([...best(instances, SHOWN.instances), ...best(nodes, SHOWN.nodes)]);
