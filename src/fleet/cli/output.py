@@ -3,7 +3,7 @@
 All formats escape control characters. Only a terminal gets wrapped lines, and never inside a word, so that names and
 uuids can be copied. A width of None means that the output is not a terminal.
 
-rich's console is imported where it is used, because tab completion and the formats for scripts do without it.
+rich's console is imported where it is used, because tab completion, lists and the formats for scripts do without it.
 """
 
 import csv
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from rich.cells import cell_len
 
+from fleet.cli import plain_console
 from fleet.cli.encodings import is_unicode
 from fleet.sentences.plain_words import in_plain_words
 
@@ -77,7 +78,7 @@ class Output:
         elif not items:
             self.text(f"no {title}", style="dim")
         elif table := _table(items, columns, self.width, CELL_LINES_MAX):
-            self._console.print(table[0], style="bold")
+            self._print_heading(table[0])
             print(*table[1:], sep="\n")
         else:  # No table fits: print one paragraph per item.
             for item in items:
@@ -87,6 +88,12 @@ class Output:
                         lines.append(GAP)
                     lines[-1] += GAP + field
                 self.text("\n".join(lines))
+
+    def _print_heading(self, heading: str) -> None:
+        if plain_console.is_enough():
+            plain_console.print_bold(heading)
+        else:
+            self._console.print(heading, style="bold")
 
     def fits(self, items: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> bool:
         """Return whether each item fits on one line."""
@@ -150,6 +157,8 @@ def console(*, error: bool = False) -> "Console":
 def terminal_width(stream: TextIO) -> int | None:
     if not stream.isatty():
         return None
+    if plain_console.is_enough():
+        return plain_console.width()
     from rich.console import Console
 
     return Console(file=stream).width
