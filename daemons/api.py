@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from socket import socket
+from typing import TYPE_CHECKING
 
 from daemons import end_imports, hidden
 from fleet.api import open_files
@@ -27,6 +28,9 @@ from fleet.model.errors import DatabaseUnavailable
 from fleet.queue.connection import connect
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext, schema_ready
 from fleet.telemetry import get_logger
+
+if TYPE_CHECKING:
+    from fleet.services.access.failed_logins import FailedLogins
 
 SELF_TEST_SECONDS = 10
 FLUSH_SECONDS = 2.0
@@ -113,7 +117,6 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.lane_threads import THREADS
     from fleet.api.server import ApiServer, listen
     from fleet.services.access.authentication import Authenticator, DatabaseClock
-    from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
 
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
@@ -143,8 +146,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     def work(listener: socket, heartbeat: Callable[[], bool]) -> None:
         context = bootstrap.build(settings, daemon.environ)
         db = context.database
-        redis = connect(settings.redis_url, hasty_seconds=REDIS_SECONDS)
-        failures = FailedLogins(redis, functools.partial(record_limit, db), time.time)
+        failures = _failed_logins(settings.redis_url, db)
         node_db = Database(settings.database_url, pool_size=sum(THREADS.values()))
         node_db.fault = db.fault
         authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
@@ -164,6 +166,14 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     else:
         WorkerPool(sockets, work).run(daemon.stop, ready=announce_once, alive=daemon.notifier.alive)
     return exit_code
+
+
+def _failed_logins(redis_url: str, database: Database) -> "FailedLogins":
+    from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
+
+    redis = connect(redis_url, hasty_seconds=REDIS_SECONDS)
+    with hidden("valkey"):  # `limits` would load this second client too, in each worker
+        return FailedLogins(redis, functools.partial(record_limit, database), time.time)
 
 
 def _self_test(settings: Settings) -> int:

@@ -13,11 +13,13 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from statistics import fmean
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from fleet.measure.load_meter import WINDOW_SECONDS_MAX
-from fleet.measure.sample import NodeSample
 from fleet.model.load import CPU_DIGITS, GUEST_FRACTIONS, NODE_FRACTIONS, GuestLoad, NodeUse
+
+if TYPE_CHECKING:  # the worker reads the history, and starts sooner without the meters
+    from fleet.measure.sample import NodeSample
 
 FOLDER: Final = "load-history"  # in BLOBS_PATH; records with other figures need another name
 NODE_FILE: Final = "node-use"  # the others are named by uuid
@@ -36,7 +38,7 @@ class LoadHistory:
         self._clock = clock
         self._recorded_at = -math.inf
 
-    def record(self, sample: NodeSample) -> None:
+    def record(self, sample: "NodeSample") -> None:
         """Give its figures to each minute whose middle has passed since the last sample."""
         now = self._clock()
         since = self._recorded_at if now - self._recorded_at <= WINDOW_SECONDS_MAX else now

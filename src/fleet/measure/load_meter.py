@@ -3,15 +3,17 @@
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from fleet.measure.hardware.load import busy_part
 from fleet.measure.host_counters import HostCounters, read_host_counters
-from fleet.measure.sample import NodeSample
 from fleet.model.domain import Domain, DomainState
 from fleet.model.load import CPU_DIGITS, LIMIT_BITS, GuestCounters, GuestLoad, NodeLoad
 from fleet.model.rate_limits import RateLimits
 from fleet.model.units import MIB
+
+if TYPE_CHECKING:  # the worker reads the history, and starts sooner without the meters
+    from fleet.measure.sample import NodeSample
 
 WINDOW_SECONDS: Final = 55.0  # a little less than the time between two periodic samples
 WINDOW_SECONDS_MIN: Final = 10.0
@@ -32,7 +34,7 @@ class LoadMeter:
     monotonic: Callable[[], float] = time.monotonic
     _readings: list[_Reading] = field(default_factory=list)  # oldest first
 
-    def add_to(self, sample: NodeSample, withdrawn: Collection[int] = ()) -> None:
+    def add_to(self, sample: "NodeSample", withdrawn: Collection[int] = ()) -> None:
         """`withdrawn` are the CPUs on which ordinary guests may not run."""
         running = [domain for domain in sample.domains if domain.owned and domain.state is DomainState.RUNNING]
         now = _Reading(self.monotonic(), self.read_host(), {})

@@ -33,6 +33,24 @@ def test_daemons_do_not_import_unused_libraries() -> None:
     assert {"alembic", "argon2", "fastapi", "jwt", "pycdlib", "rich", "typer"}.isdisjoint(imported)
 
 
+def test_worker_does_not_import_the_meters_of_a_sample() -> None:
+    code = "import sys, daemons.worker; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+
+    assert "fleet.measure.sample" not in imported
+
+
+def test_api_counts_failed_logins_without_a_second_client_of_redis(tmp_path: Path) -> None:
+    code = """
+import sys, daemons.api
+from fleet.ledger.db.database import Database
+daemons.api._failed_logins(f"unix://{sys.argv[1]}/redis", Database(f"sqlite:///{sys.argv[1]}/db"))
+assert "valkey" not in sys.modules
+"""
+
+    subprocess.run([sys.executable, "-c", code, tmp_path], timeout=120, check=True)
+
+
 @pytest.mark.parametrize("name", ["api", "reconciler", "resources", "worker"])
 def test_garbage_is_collected_again_after_the_imports(name: str) -> None:
     code = f"import gc, daemons.{name}; assert gc.isenabled()"
