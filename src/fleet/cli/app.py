@@ -1,8 +1,7 @@
-"""The entry point of `fleet`: global options, command lookup and error reporting."""
+"""The program `fleet`: global options, command lookup and error reporting."""
 
 import copy
 import errno
-import gc
 import os
 import pkgutil
 import sys
@@ -19,6 +18,7 @@ import fleet
 from fleet.cli import alias
 from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
+from fleet.cli.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
@@ -75,12 +75,9 @@ SHORTCUTS: Final = {
 }
 """The subcommands that run without importing the module of their group, which registers them too."""
 ALIASES: Final = {"environment": "instance", "host": "node"}
-GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv", "--verbose"})
-GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
 STANDALONE: Final = frozenset({"replay", "decide"})
 """These commands have their own options with the names of the global ones."""
 WRITE_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-GC_THRESHOLD: Final = 20_000  # new objects; the imports of a command leave little garbage
 
 
 class LazyCommands(Commands):
@@ -194,13 +191,9 @@ def global_options(
 
 
 def main() -> None:
-    gc.freeze()  # Imported modules are never garbage; scanning them would slow every command down.
-    gc.set_threshold(GC_THRESHOLD)
     if Path(sys.argv[0]).name == alias.NAME:
         alias.explain(sys.argv[1:], os.environ)
-    code = run(sys.argv[1:])
-    gc.freeze()  # The interpreter's exit would scan the command's modules several times.
-    sys.exit(code)
+    sys.exit(run(sys.argv[1:]))
 
 
 def ctl_main() -> None:

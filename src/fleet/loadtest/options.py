@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from typer import Option
 
-from fleet.cli.completion import strategies as installed
+from fleet.cli.candidates import strategies as installed
 from fleet.cli.durations import duration_option
 from fleet.trial.options import DatabaseUrl, RedisUrl
 

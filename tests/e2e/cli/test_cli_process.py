@@ -110,9 +110,9 @@ def test_completion_lists_names_without_heavy_imports(fleet, process_environment
     }
     program = """
 import os, sys
-from fleet.cli import completion
+from fleet.cli import candidates
 from fleet.cli.app import run
-completion.TIMEOUT_SECONDS = 60
+candidates.TIMEOUT_SECONDS = 60
 for words in sys.argv[1:]:
     os.environ.update(_FLEET_COMPLETE="complete_bash", COMP_WORDS="fleet " + words, COMP_CWORD=str(len(words.split())))
     run([])
@@ -131,7 +131,7 @@ assert not {"pydantic", "numpy", "sqlalchemy", "yaml", "rich.console", "fleet.cl
 @pytest.mark.parametrize(
     ("line", "command_module", "unused"),
     [
-        ("instance list", "instance_reading", {"fleet.cli.instance_text"}),
+        ("instance list", "instance_reading", {"fleet.cli.instance_text", "rich.console"}),
         ("instance list --json", "instance_reading", {"fleet.cli.instance_text", "rich.console"}),
         ("operation list --csv", "operation", {"rich.console"}),
     ],

@@ -24,7 +24,10 @@ class Release:
         return self.python("-m", f"daemons.{name}")
 
     def cli(self, *arguments: str) -> tuple[str, ...]:
-        return self.python("-c", "from fleet.cli.app import main; raise SystemExit(main())", *arguments)
+        """Start it where its script `fleet` does."""
+        has_entry = self.folder is None or (self.folder / "fleet/cli/entry.py").exists()  # compat(0.4.0): it has none
+        module = "entry" if has_entry else "app"
+        return self.python("-c", f"from fleet.cli.{module} import main; raise SystemExit(main())", *arguments)
 
 
 TODAY = Release("fleet")

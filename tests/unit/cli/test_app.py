@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from fleet.cli import completion
+from fleet.cli import candidates
 from fleet.cli.app import SHORTCUTS, app, run
 from fleet.cli.outcome import REFUSED, UNREACHABLE, USAGE
 from fleet.client import credentials
@@ -210,7 +210,7 @@ def test_shortcut_is_the_command_that_its_group_registers(group, subcommand):
 
 
 def test_completion_offers_exactly_installed_strategies():
-    assert completion.strategies() == sorted(all_strategies())
+    assert candidates.strategies() == sorted(all_strategies())
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,8 @@ import pytest
 import typer
 
 import fleet
-from fleet.cli.app import COMMANDS, GLOBAL_FLAGS, GLOBAL_OPTIONS, app
+from fleet.cli.app import COMMANDS, app
+from fleet.cli.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
 
 HINT = re.compile(rf"""(?:[`"]|: |; )fleet ((?:{"|".join(COMMANDS)}) [^`";,\n]*)""")
 

@@ -7,7 +7,8 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.completion import instance_option, strategies
+from fleet.cli.candidates import strategies
+from fleet.cli.completion import instance_option
 from fleet.cli.event_text import print_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.names import resolve_instance

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion, node_scope
+from fleet.cli import candidates, completion, node_scope
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import instance_path, name_as_typed, split
@@ -14,7 +14,6 @@ from fleet.cli.pending import print_waits
 from fleet.cli.session import CliContext
 from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.state_text import describe_state
-from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 from fleet.model.short_ids import shortened
 
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
@@ -27,9 +26,7 @@ def list_instances(
     cli: CliContext,
     order: SortOptions,
     *,
-    state: Annotated[
-        str | None, Option(help="Only in this state", autocompletion=lambda: [*InstanceState, SLEEPING, PAUSED])
-    ] = None,
+    state: Annotated[str | None, Option(help="Only in this state", autocompletion=candidates.instance_states)] = None,
     node: Annotated[str | None, completion.node_option("Only on this node")] = None,
     all_nodes: Annotated[bool, Option("--all", help="Ignore the selection of `fleet node use`")] = False,
     name: Annotated[str | None, Option(help="Only with this name", autocompletion=completion.instances)] = None,

@@ -8,8 +8,9 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli.brief_refusal import brief_lines
+from fleet.cli.candidates import strategies
 from fleet.cli.commands.decision import print_remedies
-from fleet.cli.completion import images, instance_option, node_option, nodes, pools, snapshots, strategies
+from fleet.cli.completion import images, instance_option, node_option, nodes, pools, snapshots
 from fleet.cli.data_disk_option import DATA_DISK, option_disks
 from fleet.cli.dry_run import ExitCode
 from fleet.cli.durations import duration_option
