@@ -33,6 +33,7 @@ NOT_STORED = {
     "/instances/{uuid}/load",
     "/instances/{uuid}/screenshot",
     "/nodes/{name}/load-history",
+    "/notifications/tests/{test_id}",
     "/placements/stages",
     "/snapshots/{snapshot}/disk",
     "/snapshots/{snapshot}/files",

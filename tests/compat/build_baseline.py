@@ -30,7 +30,7 @@ from tests.compat import baseline_files
 from tests.compat.api_responses import answers, api
 from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import pack
-from tests.compat.scenario import basics, equipment, maintenance, open_work, snapshots, tenants, upkeep
+from tests.compat.scenario import basics, equipment, maintenance, open_work, safekeeping, snapshots, tenants, upkeep
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
@@ -65,6 +65,7 @@ def fill(scenario: Scenario) -> As:
     snapshots.add_snapshots(scenario)
     equipment.add_nodes(scenario)
     tenants.add_nodes(scenario)
+    safekeeping.add_node(scenario)
     scenario.renew_samples()
     lab = equipment.add_quotas(scenario)
     with terminating(scenario.reconciler()), terminating(scenario.worker()):
@@ -75,6 +76,7 @@ def fill(scenario: Scenario) -> As:
         equipment.add_destinations(scenario)
         tenants.add_shop(scenario)
         snapshots.add_import(scenario)
+        safekeeping.add_office(scenario)
         maintenance.add_nodes(scenario)
         upkeep.add_cut_off_node(scenario)
         upkeep.finish_automatic_fencing(scenario)
@@ -98,6 +100,7 @@ def leave_work_open(scenario: Scenario, tenant: As) -> None:
         open_work.leave_equipped_moves(scenario)
         open_work.leave_disk_changes(scenario)
         tenants.leave_operations(scenario)
+        safekeeping.leave_operations(scenario)
         open_work.leave_migrations(scenario)
         open_work.leave_operations(scenario, tenant)
         open_work.leave_tasks(scenario)  # last: a task gives up a move that no worker takes within a minute

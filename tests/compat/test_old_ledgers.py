@@ -16,6 +16,7 @@ from sqlalchemy import inspect
 from starlette.testclient import TestClient
 
 from fleet.hypervisor.simulated.state import read_state
+from fleet.ledger.backup import loading
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
@@ -34,6 +35,7 @@ from tests.compat import baseline_files
 from tests.compat.api_responses import api, login
 from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import unpack
+from tests.compat.scenario import safekeeping
 from tests.compat.sql_script import load
 from tests.servers import wait_until
 from tests.support.api.served import METRICS, clean_environment
@@ -46,6 +48,7 @@ OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r000
 OF_LATER_RELEASES = [script for script in SCRIPTS if script not in OF_FIRST_RELEASE]
 SINCE_0_3_0 = [script for script in SCRIPTS if script.stem >= "r0022"]
 SINCE_0_4_0 = [script for script in SCRIPTS if script.stem >= "r0027"]
+SINCE_0_5_0 = [script for script in SCRIPTS if script.stem >= "r0035"]
 WORKER_SECONDS_MAX = 120
 CHANGED = {
     r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
@@ -257,7 +260,8 @@ def test_values_that_no_response_shows_are_read(ledger: Ledger) -> None:
         "of-snapshot": ("older", True),
         "of-import": ("imported", True),
     }
-    assert needed_bytes == 5 * 256 * 1024  # five empty qcow2 files
+    sums_bytes = 24 if ledger.script in SINCE_0_5_0 else 0
+    assert needed_bytes == 5 * (256 * 1024 + sums_bytes)  # five empty qcow2 files, each with its empty list of sums
     assert free_bytes["control"] > 0
     assert cluster.attempts == 1  # both were made in one outage
     assert {outage.name for outage in cluster.outages if outage.heard_at} == {"cut-off"}
@@ -293,6 +297,7 @@ def bring_to_present(ledger: Ledger) -> None:
             name = column["name"]
             if name.endswith("_at") and not column.get("computed"):
                 execute(ledger.database, f"UPDATE {table} SET {name} = {name} + {elapsed_us} WHERE {name} > 0")
+    loading.stamp(ledger.database)  # an upgrade loads no dump, so no guest must wait for a survey of the nodes
 
 
 def finish_open_work(ledger: Ledger, redis_url: str, folder: Path) -> None:
@@ -355,6 +360,8 @@ def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_
             check_maintenance(client)
         if ledger.script in SINCE_0_4_0:
             check_shop(client, instances)
+        if ledger.script in SINCE_0_5_0:
+            check_office(client, instances, tmp_path)
     undone = [(op["instance_uuid"], op["state"]) for op in operations if op["finished_at"] and op["state"] != "done"]
     assert undone == [(instances["cancelled-copy"]["uuid"], "cancelled")]
     ends = ENDS | ENDS_WITH_SNAPSHOTS if ledger.snapshot_store else ENDS
@@ -417,6 +424,17 @@ def check_shop(client: TestClient, instances: dict[str, Any]) -> None:
     last = client.get(f"/instances/{uuid}").json()
     assert (last["interfaces"][0]["addresses"], last["disk_iops"]) == (["10.20.0.13/24"], 500)
     assert client.post("/instances", json=request).json()["code"] == "quota_exceeded"
+
+
+def check_office(client: TestClient, instances: dict[str, Any], folder: Path) -> None:
+    installed = instances["installed"]
+    assert installed["cdroms"] == ["", "installer"]
+    assert installed["virtual_hardware"].items() >= safekeeping.HARDWARE.items()
+    assert installed["notes"] == "Ask Ann"
+    assert instances["filed"]["interfaces"][0]["addresses"] == ["10.30.0.11/24", "2001:db8:30::10/64"]
+    disk = safekeeping.root_disk(folder, instances["of-chain"]["uuid"])
+    assert disk.read(0, len(safekeeping.LAST_CONTENT)) == safekeeping.LAST_CONTENT
+    assert client.get("/snapshot-policy?namespace=office").json()["keep"] == 7
 
 
 def check_maintenance(client: TestClient) -> None:
