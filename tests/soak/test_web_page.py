@@ -162,7 +162,7 @@ def test_several_instances_are_migrated_and_saved(admin: As, page: Page) -> None
     act(page, "Migrate", "It is there already", "6 done.", Destination="hv2")
     assert {instance["node"] for instance in admin.get("/instances").json()["items"]} == {"hv2"}
     page.toggle("web-0")
-    act(page, "Migrate", "Now on", "now on hv1")
+    act(page, "Migrate", "keep running", "now on hv1")
     page.toggle("web-1")
     page.toggle("web-4")
     act(page, "Snapshot", "copied to the control plane", "2 done.")
