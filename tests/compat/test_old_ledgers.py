@@ -261,7 +261,7 @@ def test_values_that_no_response_shows_are_read(ledger: Ledger) -> None:
         "of-import": ("imported", True),
     }
     sums_bytes = 24 if ledger.script in SINCE_0_5_0 else 0
-    assert needed_bytes == 5 * (256 * 1024 + sums_bytes)  # five empty qcow2 files, each with its empty list of sums
+    assert needed_bytes == 5 * (256 * 1024 + sums_bytes)  # five empty qcow2 files, each with its compressed sums
     assert free_bytes["control"] > 0
     assert cluster.attempts == 1  # both were made in one outage
     assert {outage.name for outage in cluster.outages if outage.heard_at} == {"cut-off"}
