@@ -125,7 +125,7 @@ class ThreeHosts:
             raise
 
     def add_tiny_image(self) -> None:
-        if not self.api.images.list():
+        if all(image.name != "tiny" for image in self.api.images.list()):
             self.api.images.add("tiny", self.site.folder / "vmlinuz", initrd=self.site.folder / "initramfs")
 
     def start_guests(self) -> None:
