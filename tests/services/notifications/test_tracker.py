@@ -44,8 +44,11 @@ class Site(FencingRig):
             self.seconds_ahead += 5
             prober = Prober(self.probes)
             prober.run_due(self.lease)
-            tracker = Tracker(db=self.db, prober=prober, targets=self.targets)
+            tracker = Tracker(db=self.db, prober=prober, targets=self.targets, auto_evacuates=self.auto_evacuates)
             tracker.turn(self.lease, self.began_at_us + self.seconds_ahead * 1_000_000)
+
+    def auto_evacuates(self):
+        return self.context.configuration().auto_evacuate
 
     def messages(self):
         return rows(self.db, "SELECT * FROM notifications ORDER BY id")
@@ -78,12 +81,37 @@ def test_dead_host_with_40_guests_is_an_alarm_and_a_result(site):
     site.track(600)
 
     alarm, result = site.messages()
-    assert alarm["subject"] == "[fleet] critical: Node n1 is missing. (+1 more)"
+    assert alarm["subject"] == "[fleet] critical: Node n1 is missing. fleet will try to restart its guests. (+1 more)"
+    assert alarm["body"].startswith("AUTO_EVACUATE is on, so fleet will try to fence n1")
     assert "40 instances on n1 may be down." in alarm["body"]
     assert "`fleet node evacuate n1 --dry-run`" in alarm["body"]
     assert result["subject"] == "[fleet] recovered: n1 was fenced, and its 40 instances moved to other nodes"
     assert "No longer true:\n\n- 40 instances on n1 may be down." in result["body"]
     assert "secret" not in str(site.messages())
+
+
+def turn_recovery_off(site):
+    site.configure(AUTO_EVACUATE="false")
+
+
+def cordon(site):
+    site.schedule("cordoned", "n1")
+
+
+def lose_the_fence_device(site):
+    site.devices = {}
+    site.turn()
+
+
+@pytest.mark.parametrize("obstruct", [turn_recovery_off, cordon, lose_the_fence_device])
+def test_alarm_promises_no_recovery_that_will_not_come(site, obstruct):
+    obstruct(site)
+
+    site.track(40)
+
+    (alarm,) = site.messages()
+    assert alarm["subject"] == "[fleet] critical: Node n1 is missing. (+1 more)"
+    assert "will try" not in alarm["body"]
 
 
 def test_alarm_during_the_evacuation_announces_its_result(site):
@@ -213,4 +241,6 @@ def test_muted_condition_stays_listed_and_silent(site):
 
     assert listing.mute(site.db, "node_missing:n1", 0, "admin") is None
     site.track(5)
-    assert [message["subject"] for message in site.messages()] == ["[fleet] critical: Node n1 is missing."]
+    assert [message["subject"] for message in site.messages()] == [
+        "[fleet] critical: Node n1 is missing. fleet will try to restart its guests."
+    ]

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.model.condition import Condition, ConditionKind, Severity
-from fleet.model.fencing import FenceAction
+from fleet.model.fencing import FenceAction, Power
 from fleet.model.node import NodeState
 from fleet.model.node_return import ReturnState
 from fleet.model.notification import Digest, Tracked
@@ -57,7 +57,7 @@ def test_target_gets_neither_the_start_nor_the_end_of_what_is_below_its_severity
 def test_end_is_no_alarm():
     message = wording.compose(Digest(ended=[tracked("a")]), [], Severity.CRITICAL)
 
-    assert (message.severity, message.subject) == (Severity.INFO, "[fleet] resolved: Node a is missing.")
+    assert (message.severity, message.subject) == (Severity.INFO, "[fleet] resolved: Node a is no longer missing.")
     assert "mute" not in message.body
 
 
@@ -110,6 +110,15 @@ def test_alarm_says_that_its_node_is_being_evacuated():
     assert "moving" not in str(wording.compose(alarm, [], Severity.CRITICAL, evacuating=["b"]))
 
 
+def test_alarm_about_the_guests_alone_announces_the_recovery():
+    guests = tracked("a", sentence="2 instances on a may be down.")
+    guests = replace(guests, condition=replace(guests.condition, kind=ConditionKind.GUESTS_UNREACHABLE))
+
+    message = wording.compose(Digest(begun=[guests]), [], Severity.CRITICAL, to_be_fenced=["a"])
+
+    assert message.subject == "[fleet] critical: 2 instances on a may be down. fleet will try to restart its guests."
+
+
 def test_users_text_forges_no_entry_and_no_long_message():
     forged = tracked("a", sentence="x\n- CRITICAL: forged\x1b[2J" + " y" * 20_000)
 
@@ -156,16 +165,17 @@ def test_blocked_host_is_not_called_off():
 
 
 @pytest.mark.parametrize(
-    ("state", "has_failed_twice", "words"),
+    ("state", "power_before", "has_failed_twice", "words"),
     [
-        (ReturnState.SWITCH_ON, False, "fleet switches it on again, once. After a probation, fleet uncordons it."),
-        (ReturnState.AWAITED, False, "leaves it off. Switch it on when it is ready. After a probation"),
-        (ReturnState.SWITCH_ON, True, "it stays closed until you run `fleet node uncordon n1`"),
+        (ReturnState.SWITCH_ON, None, False, "fleet switches it on again, once. When it has been healthy for some"),
+        (ReturnState.AWAITED, None, False, "does not know whether it was on, and leaves it off. Switch it on"),
+        (ReturnState.AWAITED, Power.OFF, False, "It was off already, so fleet leaves it off. Switch it on"),
+        (ReturnState.SWITCH_ON, None, True, "it stays closed until you run `fleet node uncordon n1`"),
     ],
 )
-def test_result_says_how_the_host_returns(state, has_failed_twice, words):
+def test_result_says_how_the_host_returns(state, power_before, has_failed_twice, words):
     task = Task(kind=TaskKind.EVACUATE, node="n1", id="t1", state=TaskState.DONE)
-    fencing = SimpleNamespace(action=FenceAction.OFF, power_before=None)
+    fencing = SimpleNamespace(action=FenceAction.OFF, power_before=power_before)
     returning = SimpleNamespace(state=state, node_state=NodeState.MISSING, has_failed_twice=has_failed_twice)
 
     message = wording.compose(Digest(()), [Result(task, fencing, returning)], Severity.CRITICAL)

@@ -6,14 +6,17 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import fencings, returns
+from fleet.ledger.nodes import fencings, outages, returns
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fencing import Fencing
+from fleet.model.fence_conditions import Outage
+from fleet.model.fencing import Fencing, FencingState
+from fleet.model.node import Scheduling
 from fleet.model.node_return import NodeReturn
 from fleet.model.notification import Evacuation
 from fleet.model.task import Task
+from fleet.services.conditions.of_recovery import REFUSALS
 
 HOLD_SECONDS_MAX: Final = 600  # an evacuation can wait for hours
 NEWS_SECONDS: Final = 86_400  # an older result is not reported
@@ -48,6 +51,19 @@ def read(db: Database, now: int) -> Recovery:
         return Recovery(Evacuation.ENDED, results, ended_ids, awaited_nodes)
     holds = any(task.finished_at is None and now - task.created_at < HOLD_SECONDS_MAX * 1_000_000 for task in recent)
     return Recovery(Evacuation.RUNNING if holds else Evacuation.NONE, (), ended_ids, awaited_nodes)
+
+
+def to_be_fenced(db: Database) -> list[str]:
+    """Return the missing nodes that AUTO_EVACUATE would recover, as far as no obstacle is known yet."""
+    return [outage.name for outage in outages.read(db).outages if _awaits_fencing(outage)]
+
+
+def _awaits_fencing(outage: Outage) -> bool:
+    if outage.scheduling is not Scheduling.ENABLED or outage.may_be_stopped or outage.is_blocked:
+        return False
+    if outage.refusal in REFUSALS and not REFUSALS[outage.refusal].ends_soon:
+        return False
+    return outage.has_instances and all(fencing.state is FencingState.DONE for fencing in outage.fencings)
 
 
 def without_results(recovery: Recovery) -> Recovery:

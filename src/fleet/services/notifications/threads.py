@@ -60,7 +60,13 @@ def start(
     host = ctx.settings.node_name
     heartbeat = Heartbeat(ctx.settings.notify_heartbeat_url)
     prober = Prober([*catalogue.probes(ctx, devices), *own_troubles.probes(db, host, file)])
-    tracker = Tracker(db=db, prober=prober, targets=file.targets, after_turn=partial(heartbeat.note_turn, Part.TRACKER))
+    tracker = Tracker(
+        db=db,
+        prober=prober,
+        targets=file.targets,
+        auto_evacuates=lambda: ctx.configuration().auto_evacuate,
+        after_turn=partial(heartbeat.note_turn, Part.TRACKER),
+    )
     _start("probes", prober.run, current_lease, stop)
     _start("conditions", tracker.run, current_lease, stop)
     _start("courier", Courier(db, file).run, current_lease, stop)

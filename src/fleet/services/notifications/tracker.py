@@ -36,6 +36,7 @@ class Tracker:
     db: Database
     prober: Prober
     targets: Sequence[NotifyTarget]
+    auto_evacuates: Callable[[], bool] = lambda: False
     after_turn: Callable[[], None] = lambda: None  # not called after a failure
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
@@ -65,8 +66,17 @@ class Tracker:
         if after == before and not recovery.results:
             return
         present = [case.condition for case in tracked.values() if case.ended_at is None]
+        has_alarm = any(case.condition.kind in wording.OF_OUTAGE for case in digest.begun)
+        to_be_fenced = evacuations.to_be_fenced(self.db) if has_alarm and self.auto_evacuates() else ()
         messages = {
-            target.name: wording.compose(digest, recovery.results, target.least, recovery.awaited_nodes, present)
+            target.name: wording.compose(
+                digest,
+                recovery.results,
+                target.least,
+                evacuating=recovery.awaited_nodes,
+                present=present,
+                to_be_fenced=to_be_fenced,
+            )
             for target in self.targets
         }
 

@@ -1,12 +1,12 @@
 """The text of a message. Its reader has just woken up: the subject says the worst, and each entry what to do."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from textwrap import shorten
 from typing import Final, NamedTuple
 
-from fleet.model.condition import Condition, ConditionKind, Severity, as_sentence, most_urgent_first, one_line
+from fleet.model.condition import MORE, Condition, ConditionKind, Severity, as_sentence, most_urgent_first, one_line
 from fleet.model.fencing import FenceAction, Power
 from fleet.model.node import NodeState
 from fleet.model.node_return import ReturnState
@@ -47,6 +47,8 @@ _BEFORE_EVACUATION: Final = {
     ConditionKind.FENCING_REFUSED,
     ConditionKind.FENCING_FAILED,
 }
+# Either can begin alone: a node that goes missing again within an hour is not named again, but its guests are.
+OF_OUTAGE: Final = {ConditionKind.NODE_MISSING, ConditionKind.GUESTS_UNREACHABLE}
 _OF_CORDON: Final = {ConditionKind.NODE_CORDONED, ConditionKind.NODE_FAILED_TWICE}
 
 
@@ -54,8 +56,10 @@ def compose(
     digest: Digest,
     results: Sequence[Result],
     least: Severity,
+    *,
     evacuating: Collection[str] = (),
     present: Collection[Condition] = (),
+    to_be_fenced: Collection[str] = (),
 ) -> Message | None:
     """None: nothing is severe enough. An end goes to the targets that got the start, and a result to all."""
     begun = _at_least(least, (_during_evacuation(tracked.condition, evacuating) for tracked in digest.begun))
@@ -66,13 +70,21 @@ def compose(
     if not (results or begun or lasting or ended):
         return None
     parts = ["\n".join(_result_lines(result)) for result in results]
-    missing_nodes = [condition.object for condition in begun if condition.kind is ConditionKind.NODE_MISSING]
-    recovering = [node for node in missing_nodes if node in evacuating]
-    if recovering:
+    missing_nodes = dict.fromkeys(condition.object for condition in begun if condition.kind in OF_OUTAGE)
+    moving = [node for node in missing_nodes if node in evacuating]
+    if moving:
         parts.append(
-            f"fleet is already moving the instances of {listed(recovering)} to other nodes. "
+            f"fleet is already moving the instances of {listed(moving)} to other nodes. "
             "Another message will have the result."
         )
+    waiting = [node for node in missing_nodes if node in to_be_fenced and node not in evacuating]
+    if waiting:
+        parts.append(
+            f"AUTO_EVACUATE is on, so fleet will try to fence {listed(waiting)}, and to restart the guests on other "
+            "nodes. Another message will have the result. If none comes, `fleet status` says why."
+        )
+    outlooks = dict.fromkeys(waiting, "fleet will try to restart its guests.")
+    outlooks |= dict.fromkeys(moving, "fleet is moving its instances.")
     side_effects = _side_effects(begun)
     causes = [condition for condition in begun if condition not in side_effects]
     for heading, conditions in (("New", causes), ("Still open", lasting)):
@@ -93,9 +105,9 @@ def compose(
     severities += [_severity_of(result) for result in results]
     severity = max(severities, key=lambda severity: severity.rank, default=Severity.INFO)
     if results:
-        subject = _subject_of_results(results, causes, lasting, recovering)
+        subject = _subject_of_results(results, causes, lasting, outlooks)
     elif causes or lasting:
-        subject = _subject_of_troubles(causes, lasting, recovering)
+        subject = _subject_of_troubles(causes, lasting, outlooks)
     else:
         subject = _subject_of_ends(ended, {cordon.object for cordon in cordons})
     return Message(severity, f"[fleet] {subject}", f"{body}\n\n{footer}")
@@ -174,7 +186,7 @@ def _cordons_of_returned_nodes(ended: Sequence[Condition], present: Collection[C
 
 
 def _subject_of_results(
-    results: Sequence[Result], begun: Sequence[Condition], lasting: Sequence[Condition], recovering: Collection[str]
+    results: Sequence[Result], begun: Sequence[Condition], lasting: Sequence[Condition], outlooks: Mapping[str, str]
 ) -> str:
     """Good news must not hide an alarm, so a critical message is never called recovered."""
     worst = max(results, key=lambda result: _severity_of(result).rank)
@@ -184,7 +196,7 @@ def _subject_of_results(
     evacuated = {result.task.node for result in results}
     other_alarms = [alarm for alarm in alarms if alarm.object not in evacuated]
     if other_alarms:
-        return _subject_of_troubles(other_alarms, (), recovering)
+        return _subject_of_troubles(other_alarms, (), outlooks)
     if alarms:
         return f"critical: {_headline(worst)}. {_shortened(alarms[0])}"
     if lasting:
@@ -192,7 +204,8 @@ def _subject_of_results(
     return f"recovered: {_headline(worst)}"
 
 
-def _subject_of_troubles(begun: Sequence[Condition], lasting: Sequence[Condition], recovering: Collection[str]) -> str:
+def _subject_of_troubles(begun: Sequence[Condition], lasting: Sequence[Condition], outlooks: Mapping[str, str]) -> str:
+    """`outlooks` says what fleet does about a missing node."""
     if lasting and not _at_least(Severity.CRITICAL, begun):
         label = "still critical"
         troubles = [*lasting, *begun]
@@ -201,8 +214,8 @@ def _subject_of_troubles(begun: Sequence[Condition], lasting: Sequence[Condition
         troubles = list(begun)
     first, *others = troubles
     text = _shortened(first)
-    if first.kind is ConditionKind.NODE_MISSING and first.object in recovering:
-        text += " fleet is moving its instances."
+    if first.kind in OF_OUTAGE and first.object in outlooks:
+        text += f" {outlooks[first.object]}"
     return _labelled(label, text, others)
 
 
@@ -210,6 +223,8 @@ def _subject_of_ends(ended: Sequence[Condition], cordoned_nodes: Collection[str]
     first, *others = ended
     if first.kind is ConditionKind.NODE_MISSING and first.object in cordoned_nodes:
         return _labelled("resolved", f"Node {first.object} is back, but still cordoned.", others)
+    if first.kind is ConditionKind.NODE_MISSING and first.key != MORE:
+        return _labelled("resolved", f"Node {first.object} is no longer missing.", others)
     return _labelled("resolved", _shortened(first), others)
 
 
@@ -337,11 +352,13 @@ def _way_back(result: Result) -> str:
         power = "fleet switches it on again, once."
     elif result.fencing.action is FenceAction.BLOCK:
         power = "fleet does not switch its power, so repair or restart it."
+    elif result.fencing.power_before is Power.OFF:
+        power = "It was off already, so fleet leaves it off. Switch it on when it is ready."
     else:
-        power = "fleet has not seen it on, and leaves it off. Switch it on when it is ready."
+        power = "fleet does not know whether it was on, and leaves it off. Switch it on when it is ready."
     if returning.has_failed_twice:
         return f"{power} It has failed twice within a week, so it stays closed until you run {uncordon}."
-    return f"{power} After a probation, fleet uncordons it."
+    return f"{power} When it has been healthy for some minutes, fleet uncordons it."
 
 
 def _move_lines(moves: Sequence[Move], label: str, explain: Callable[[Move], str]) -> Iterator[str]:
