@@ -84,6 +84,26 @@ def test_fence_waits_for_the_result(fleet: Fleet) -> None:
     assert "n1 is off" in fleet("node fence n1", fencing, fencing | {"state": "running"}, fencing | DONE)
 
 
+def test_interrupted_fencing_is_repeated_once(fleet: Fleet) -> None:
+    requested = {"id": "f", "state": "requested"}
+    interrupted = requested | {"state": "interrupted", "reason": "the reconciler stopped"}
+
+    assert "n1 is off" in fleet("node fence n1", requested, interrupted, requested, requested | DONE)
+    assert "fencing of n1 interrupted" in fleet("node fence n1", requested, interrupted, requested, interrupted)
+
+
+@pytest.mark.parametrize("instances", [[], [GUEST]])
+def test_fence_speaks_of_an_evacuation_only_for_instances(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, instances: list[Any]
+) -> None:
+    monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 120)
+    fencing = {"id": "f", "state": "requested"}
+
+    output = fleet("node fence n1", fencing, fencing | DONE, {"items": instances, "next_cursor": None})
+
+    assert ("evacuate" in output) is bool(instances)
+
+
 def test_failed_resize_that_moves_its_guest_is_called_a_resize(fleet: Fleet) -> None:
     failed = {"kind": "migrate", "requested_kind": "resize", "state": "failed", "error": "no route"}
 

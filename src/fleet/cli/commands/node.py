@@ -230,9 +230,9 @@ def check(cli: CliContext, config: Config = None) -> None:
                 cli.output.text("\n# This host could offer the following. Paste what you want into its inventory.")
                 cli.output.lines(finding.found.splitlines())  # wrapped lines would not be YAML
                 continue
-            cli.output.text(f"{finding.verdict:<8} {finding.check:<10} {finding.found}")
+            cli.output.text(f"{finding.verdict:<8} {finding.check:<11} {finding.found}")
             if finding.remedy:
-                cli.output.text(f"{'':<8} {'remedy':<10} {finding.remedy}")
+                cli.output.text(f"{'':<8} {'remedy':<11} {finding.remedy}")
     else:
         cli.output.listing([finding._asdict() for finding in findings], ("check", "verdict", "found", "remedy"))
     if any(finding.verdict is Verdict.FAILED for finding in findings):
@@ -458,20 +458,15 @@ def fence(
     yes: Annotated[bool, Option("--yes", help="Do not ask, even if the node is alive and has instances")] = False,
 ) -> None:
     """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""
-    from fleet.client.waiting import poll
-
     if not (check or yes) and has_terminal() and cli.api.get(_path(name))["state"] != "missing":
         count = len(cli.api.get_all("/instances", node=name))
         if count:
             confirm_loss(f"node {name} is not missing, and its instances ({count}) stop at once", "Cut its power?")
-    requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
-    try:
-        for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
-            if fencing["state"] not in {"requested", "running"}:
-                break
-    except (KeyboardInterrupt, ClientError):
-        note(f"no longer waiting; the request stands, and its result will be in: fleet node events {name}")
-        raise
+    fencing = _request_fencing(cli, name, check=check)
+    if fencing["state"] == "interrupted":
+        # A leader that cuts the power of its own host cannot store the result. A second `off` does no harm.
+        note(f"the fencing was interrupted, as it is when {name} runs the leading reconciler; repeating it once")
+        fencing = _request_fencing(cli, name, check=check)
     if not cli.output.is_human:
         cli.output.record(fencing)
     elif fencing["state"] != "done":
@@ -481,12 +476,29 @@ def fence(
         cli.output.text(f"the level `ceph` works: fleet knows the addresses of {name}, and can read Ceph's blocklist")
     elif check:
         cli.output.text(f"the agent works: {name} is {fencing['power']}")
+    elif cli.output.is_for_terminal and not cli.api.get_all("/instances", limit=1, node=name):
+        cli.output.text(f"{name} is off, and has no instances.")
     else:
         cli.output.text(f"{name} is off. Its instances keep their last state until it is evacuated.")
         cli.output.text(f"With AUTO_EVACUATE, fleet does that after its usual wait; see: fleet node events {name}")
         cli.output.text(f"Otherwise, once the node is missing: fleet node evacuate {name} --fenced")
     if fencing["state"] != "done":
         raise Exit(REFUSED)
+
+
+def _request_fencing(cli: CliContext, name: str, *, check: bool) -> Any:
+    """Return the fencing once it has ended, or when the wait has."""
+    from fleet.client.waiting import poll
+
+    requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
+    try:
+        for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
+            if fencing["state"] not in {"requested", "running"}:
+                break
+    except (KeyboardInterrupt, ClientError):
+        note(f"no longer waiting; the request stands, and its result will be in: fleet node events {name}")
+        raise
+    return fencing
 
 
 @app.command()
