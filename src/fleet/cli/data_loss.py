@@ -6,6 +6,7 @@ from typing import Annotated, Any
 from typer import Option
 
 from fleet.cli import question
+from fleet.cli.instance_history import last_snapshot
 from fleet.cli.session import CliContext
 from fleet.client import NotFound
 from fleet.model.lifecycle import Origin
@@ -23,11 +24,11 @@ def must_ask(cli: CliContext, *, yes: bool) -> bool:
         return False
 
 
-def confirm_deletes(instances: Sequence[Mapping[str, Any]], *, with_adopted_disks: bool) -> None:
+def confirm_deletes(cli: CliContext, instances: Sequence[Mapping[str, Any]], *, with_adopted_disks: bool) -> None:
     """Ask once for all instances that lose their disks."""
     losses = [
         f"this deletes {qualified(instance['namespace'], instance['name'])} ({instance['state']}) "
-        f"with all data on its disks: {_disks_of(instance)}"
+        f"with all data on its disks: {_disks_of(instance)}; {_what_stays(cli, instance)}"
         for instance in instances
         if not instance["external"] and (with_adopted_disks or instance["origin"] != Origin.ADOPTED)
     ]
@@ -38,6 +39,11 @@ def confirm_deletes(instances: Sequence[Mapping[str, Any]], *, with_adopted_disk
 def _disks_of(instance: Mapping[str, Any]) -> str:
     disks = [{"name": "root", "size_gb": instance["disk_gb"]}, *instance["data_disks"]]
     return ", ".join(f"{disk['name']} ({disk['size_gb']} GiB)" for disk in disks)
+
+
+def _what_stays(cli: CliContext, instance: Mapping[str, Any]) -> str:
+    snapshot = last_snapshot(cli, instance)
+    return "it has no usable snapshot" if snapshot is None else f"its snapshots stay, the last from {snapshot}"
 
 
 def confirm_fewer_snapshots(owner: str, keep: int) -> None:

@@ -28,7 +28,7 @@ def read_history(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, str 
     if instance["external"]:
         return {}
     is_up = instance["state"] in {"running", "paused"} and not (instance.get("node_missing") or instance.get("rescue"))
-    return {"uptime": _uptime(cli, instance) if is_up else None, "last_snapshot": _last_snapshot(cli, instance)}
+    return {"uptime": _uptime(cli, instance) if is_up else None, "last_snapshot": _snapshot_line(cli, instance)}
 
 
 def _uptime(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
@@ -49,11 +49,17 @@ def _uptime(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
     return oldest_at and f"more than {_age(oldest_at)}"
 
 
-def _last_snapshot(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
+def _snapshot_line(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
+    has_disk = instance["disk_gb"] or instance.get("data_disks")
+    return last_snapshot(cli, instance) or ("none" if has_disk else None)
+
+
+def last_snapshot(cli: CliContext, instance: Mapping[str, Any]) -> str | None:
+    """Return the age and the name of the newest snapshot that can be restored."""
     for snapshot in cli.api.iterate("/snapshots", limit=SNAPSHOTS_READ_MAX, instance=instance["uuid"]):
         if snapshot["state"] == "ready" and not snapshot.get("spoiled"):
             return f"{_age(snapshot['taken_at'] or snapshot['created_at'])} ago ({snapshot['name']})"
-    return "none" if instance["disk_gb"] or instance.get("data_disks") else None
+    return None
 
 
 def _age(at: str) -> str:

@@ -85,7 +85,11 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     if "deleted_uuid" in document:
         uuid = document["deleted_uuid"]
         message = f"instance {names.get('instance', uuid)} was deleted"
-        hints = [f"Its history: fleet instance events {uuid}", f"Its snapshots: fleet snapshot list --instance {uuid}"]
+        hints = [
+            f"Its history: fleet instance events {uuid}",
+            f"Its snapshots: fleet snapshot list --instance {uuid}",
+            "To bring it back from one: fleet instance recreate --snapshot SNAPSHOT",
+        ]
     elif code == "not_found":
         if isinstance(body, Mapping) and body.get("namespace"):
             names.setdefault("namespace", body["namespace"])

@@ -101,6 +101,7 @@ def test_dry_run_shows_the_instance_and_changes_nothing(importer: Importer) -> N
     assert "--map 'VM Network=NETWORK'" in unmapped
     assert "drop the card" not in unmapped  # it is the only card
     assert "its bus scsi, for sata" in unmapped
+    assert unmapped.rstrip().endswith("=NETWORK'")  # and not with a node that would take it
 
     preview = json.loads(importer.run(*OVA, "--memory", "128M", "--dry-run", "--exit-code", "--json"))
 

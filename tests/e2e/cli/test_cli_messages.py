@@ -126,6 +126,7 @@ def test_deleted_instance_is_not_mistaken_for_its_sibling(fleet: Fleet, admin: A
     assert (deleted.code, unknown.code) == (1, 1)
     assert "db-1 was deleted" in deleted.err
     assert f"fleet snapshot list --instance {first['uuid']}" in deleted.err
+    assert "fleet instance recreate --snapshot" in deleted.err
     assert not re.search(r"\bdb-2\b", deleted.err + unknown.err)  # a uuid can contain these characters
 
 

@@ -97,3 +97,18 @@ def test_absurdly_little_memory_gets_a_warning(fleet):
 
     assert "warning: 4 MiB of memory" in fleet(*create, "--memory", "4").err
     assert "too little" not in fleet(*create, "--memory", "64M").err
+
+
+def test_empty_list_of_networks_says_where_the_others_are(fleet, request):
+    assert fleet("network", "list").err == ""
+    request.getfixturevalue("terminal")
+    assert "`fleet node show NODE`" in fleet("network", "list").err
+
+
+def test_next_window_of_a_policy_is_readable_on_a_terminal(fleet, request):
+    request.addfinalizer(lambda: fleet("snapshot", "policy", "unset"))
+    piped = fleet("snapshot", "policy", "set", "--every", "24h", "--keep", "7", "--window", "01:00-05:00")
+
+    assert fields_of(piped)["opens_at"].endswith("T01:00:00.000000Z")
+    request.getfixturevalue("terminal")
+    assert fields_of(fleet("snapshot", "policy", "show"))["opens_at"].endswith(" 01:00 UTC")

@@ -103,7 +103,25 @@ def test_delete_asks_once_for_all_and_names_their_disks(fleet, on_terminal):
 
     assert declined.err.count(QUESTION) == 1
     assert "this deletes two (creating) with all data on its disks: root (1 GiB)" in declined.err
+    assert " ".join(declined.err.split()).count("it has no usable snapshot") == 2
     assert [state_of(fleet, instance) for instance in doomed] == ["creating"] * 2
+
+
+def test_delete_names_the_snapshot_that_stays(fleet, on_terminal, new_name, monkeypatch):
+    name = new_name("db")
+    created(fleet, name=name)
+    ready = SNAPSHOT | {"state": "ready", "taken_at": "2020-01-01T00:00:00Z"}
+    iterate = Client.iterate
+
+    def with_snapshot(client, path, **query):  # this API has no worker that could take one
+        return iter([ready]) if path == "/snapshots" else iterate(client, path, **query)
+
+    monkeypatch.setattr(Client, "iterate", with_snapshot)
+
+    question = " ".join(on_terminal(f"instance delete {name}").err.split())
+
+    assert "its snapshots stay, the last from " in question
+    assert " ago (nightly)" in question
 
 
 def test_what_destroys_no_data_does_not_ask(fleet, on_terminal):

@@ -266,7 +266,7 @@ def delete(
         "?delete_disks=true" if delete_disks else "",
         method="DELETE",
         question=None if yes else "Delete it with its disks?",
-        confirm=partial(confirm_deletes, with_adopted_disks=delete_disks) if asks else None,
+        confirm=partial(confirm_deletes, cli, with_adopted_disks=delete_disks) if asks else None,
     )
 
 

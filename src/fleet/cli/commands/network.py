@@ -9,7 +9,7 @@ from typer import Argument, Option
 from fleet.cli import completion
 from fleet.cli.flags import CommandGroup, one_of
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import warn
+from fleet.cli.output import note, warn
 from fleet.cli.session import CliContext
 from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.subnet_options import SETTINGS, VERSIONS, subnet_changes
@@ -87,6 +87,8 @@ def list_networks(cli: CliContext, order: SortOptions) -> None:
     networks = [_shown(cli, network.raw) for network in cli.api.networks.list()]
     columns = (*COLUMNS, *SECOND_COLUMNS) if any(network.get("second_subnet") for network in networks) else COLUMNS
     cli.output.listing(order.ordered(cli.output, networks, ["name"]), columns, title="networks")
+    if not networks and cli.output.is_for_terminal:
+        note("guests join the networks of their nodes; `fleet node show NODE` lists those for the admin")
 
 
 @app.command()

@@ -70,7 +70,7 @@ def retry(cli: CliContext, uuid: Uuid, yes: Yes = False) -> None:
     if must_ask(cli, yes=yes):
         operation = cli.api.get(path)
         if operation["kind"] == OperationKind.DELETE:
-            confirm_deletes([cli.api.get(f"/instances/{operation['instance_uuid']}")], with_adopted_disks=True)
+            confirm_deletes(cli, [cli.api.get(f"/instances/{operation['instance_uuid']}")], with_adopted_disks=True)
     cli.output.record(cli.api.request("POST", f"{path}/retry"))
 
 

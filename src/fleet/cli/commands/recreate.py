@@ -26,7 +26,10 @@ def recreate(
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would not come back, and the node")] = False,
     exit_code: ExitCode = False,
 ) -> None:
-    """Bring a deleted guest back from a snapshot, with its settings and addresses. It gets a new uuid."""
+    """Bring a deleted guest back from a snapshot, with its settings and addresses. It gets a new uuid.
+
+    `fleet snapshot list --instance NAME` lists the snapshots of a deleted guest.
+    """
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = without_none(snapshot=find_snapshot(cli, snapshot, None)["uuid"], name=name)
     if dry_run:

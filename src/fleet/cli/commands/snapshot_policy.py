@@ -9,6 +9,7 @@ from typer import Option
 from fleet.cli.data_loss import Yes, confirm_fewer_snapshots, must_ask
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
+from fleet.cli.instance_history import minute_text
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
@@ -126,5 +127,8 @@ def _in_words(policy: Mapping[str, Any]) -> dict[str, Any]:
 
 def _show(cli: CliContext, policy: Mapping[str, Any]) -> None:
     if cli.output.is_human:
-        policy = _in_words(policy) | without_none(opens_at=policy["opens_at"], closes_at=policy["closes_at"])
+        window = without_none(opens_at=policy["opens_at"], closes_at=policy["closes_at"])
+        if cli.output.is_brief:
+            window = {name: minute_text(at) for name, at in window.items()}
+        policy = _in_words(policy) | window
     cli.output.record(policy)

@@ -81,7 +81,8 @@ class GuestImport:
             output.json({"request": self._request, "disks": disks, **remarks, "placement": placement})
         else:
             print_preview(output, plan, self._request, problems)
-            if placement is not None and output.is_human:
+            # Below a refusal, the chosen node would read as an acceptance.
+            if placement is not None and output.is_human and (is_refused(placement) or not problems):
                 output.text()
                 print_explanation(output, placement)
         return not problems and placement is not None and not is_refused(placement)

@@ -131,6 +131,24 @@ def test_nothing_above_a_no_says_how_the_two_differ(db, lease, command):
     assert command()[1].startswith("Needs attention now: nothing.\nThe checks below ask something else")
 
 
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_condition_that_its_check_contradicts_is_called_older(ctx, command, monkeypatch, is_planned):
+    answer = client_for(ctx).get("/status").json()
+    stale = {
+        "id": "cannot_lose_host:room",
+        "kind": "cannot_lose_host",
+        "severity": "warning",
+        "sentence": "No room.",
+        "next_step": "Add a node.",
+        "started_at": None,
+        "muted_until": None,
+        "is_planned": is_planned,
+    }
+    monkeypatch.setattr(Client, "get", lambda _client, _path: answer | {"conditions": [stale]})
+
+    assert ("The checks below are newer." in command()[1]) is not is_planned
+
+
 def test_earlier_api_leaves_the_conditions_unknown(db, ctx, command, monkeypatch):
     expiries.record(db, {"a": expiries.Issued(0, None)})
     answer = client_for(ctx).get("/status").json()
