@@ -61,7 +61,8 @@ def to_be_fenced(db: Database) -> list[str]:
 def _awaits_fencing(outage: Outage) -> bool:
     if outage.scheduling is not Scheduling.ENABLED or outage.may_be_stopped or outage.is_blocked:
         return False
-    if outage.refusal in REFUSALS and not REFUSALS[outage.refusal].ends_soon:
+    refusal = REFUSALS.get(outage.refusal or "")
+    if refusal is not None and not refusal.ends_soon:
         return False
     return outage.has_instances and all(fencing.state is FencingState.DONE for fencing in outage.fencings)
 
