@@ -127,6 +127,7 @@ def test_rollback_waits_for_the_setting_the_increments_and_their_parents(site: O
     def blockers() -> list[str]:
         return [blocker.name for blocker in rollback.blockers(site.db, "r0033")]
 
+    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", None)  # the rig sets it, and it is an obstacle of its own
     base = guest.take("base")
     middle = guest.take("middle")
     last = guest.take("last")
