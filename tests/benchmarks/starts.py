@@ -25,6 +25,9 @@ COMMAND_RATIO_MAX = 0.6
 DAEMON_RATIO_MAX = 0.75
 GUEST_NAME_PART = "-guest-"
 COMPLETIONS = {
+    "commands": ("fleet inst", "instance"),
+    "subcommands": ("fleet instance st", "stop"),
+    "options": ("fleet instance create web --m", "--memory"),
     "instances to show": ("fleet instance show n", "node-00001-guest-19"),
     "instances to stop": ("fleet instance stop n", "node-00001-guest-19"),
     "nodes": ("fleet node show node-", "node-00001"),

@@ -1,4 +1,4 @@
-"""Completes the usual values for bash without typer and the commands, whose imports take longer than the answer.
+"""Completes commands, options and the usual values for bash without typer, whose imports take longer than the answer.
 
 typer completes everything else, so a command that `SOURCES` lacks is only slower. A test compares each entry with
 typer's answer.
@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from fleet.cli import candidates
+from fleet.cli import candidates, command_words
 from fleet.cli.global_options import GLOBAL_OPTIONS
 
 Source = Callable[[str], list[str]]  # takes the incomplete word
@@ -104,10 +104,12 @@ def answer(environ: Mapping[str, str]) -> bool:
         words = shlex.split(environ["COMP_WORDS"])
         cursor = int(environ["COMP_CWORD"])
         incomplete = words[cursor] if cursor < len(words) else ""
-        source = _source(words[1:cursor], incomplete)
-        if source is None:
+        typed = words[1:cursor]
+        source = _source(typed, incomplete)
+        values = source(incomplete) if source else command_words.following(typed, incomplete)
+        if values is None:
             return False
-        offered = [value for value in source(incomplete) if value.startswith(incomplete)]
+        offered = [value for value in values if value.startswith(incomplete)]
         print("\n".join(offered), flush=True)
     except KeyboardInterrupt:
         from fleet.cli.outcome import INTERRUPTED

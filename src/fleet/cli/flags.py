@@ -11,6 +11,7 @@ import typer
 from typer.core import TyperGroup
 
 from fleet.cli import guesses
+from fleet.cli.global_options import HELP_OPTIONS
 from fleet.cli.outcome import Misused
 from fleet.cli.session import CliContext
 from fleet.model.input_errors import shown
@@ -62,7 +63,7 @@ class CommandGroup(typer.Typer):
     """A typer application that applies `spread` to each command."""
 
     def __init__(self, cls: type[Commands] = Commands) -> None:
-        settings = {"max_content_width": 120, "help_option_names": ["--help", "-h"]}
+        settings = {"max_content_width": 120, "help_option_names": HELP_OPTIONS}
         super().__init__(cls=cls, context_settings=settings, no_args_is_help=True, rich_markup_mode=None)
 
     def command(self, *args: Any, **kwargs: Any) -> Callable[[Any], Any]:

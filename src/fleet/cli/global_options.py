@@ -4,3 +4,4 @@ from typing import Final
 
 GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv", "--verbose"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
+HELP_OPTIONS: Final = ["--help", "-h"]

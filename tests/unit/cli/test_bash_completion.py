@@ -1,8 +1,10 @@
 """The completion without typer offers what typer offers, and leaves the other lines to it."""
 
+import json
+
 import pytest
 
-from fleet.cli import bash_completion, candidates
+from fleet.cli import bash_completion, candidates, command_words
 from fleet.cli.app import run
 from fleet.cli.bash_completion import EACH, FIRST, SOURCES
 from fleet.cli.outcome import INTERRUPTED
@@ -14,6 +16,7 @@ LINES = [
     for place in sources
     for typed in TYPED_BEFORE.get(place, [place])
 ]
+WORDS = {path.removeprefix("fleet"): words for path, words in json.loads(command_words.TABLE.read_text()).items()}
 
 
 @pytest.fixture(autouse=True)
@@ -40,6 +43,13 @@ def pressed_tab(typed: str, incomplete: str = "") -> dict[str, str]:
     ("typed", "incomplete"),
     [
         *((line, "") for line in LINES),
+        *((command, "") for command, words in WORDS.items() if words["commands"]),
+        *((command, "-") for command in WORDS),
+        ("", "inst"),
+        ("instance", "st"),
+        ("instance create web --cpus 2 --host=a --tag b", "--"),
+        ("instance create web --json --as team", "--"),
+        ("instance stop web --wait", "--"),
         ("instance show", "w"),
         ("instance show", "'w'"),
         ("instance show", "team/"),
@@ -58,7 +68,9 @@ def test_answer_is_that_of_typer(typed, incomplete, monkeypatch, capsys):
 
     assert bash_completion.answer(variables)
 
-    assert capsys.readouterr() == of_typer
+    answered = capsys.readouterr()
+    assert sorted(answered.out.splitlines()) == sorted(of_typer.out.splitlines())  # bash sorts them
+    assert answered.err == of_typer.err
 
 
 def test_words_after_the_cursor_are_ignored(capsys):
@@ -70,9 +82,10 @@ def test_words_after_the_cursor_are_ignored(capsys):
 @pytest.mark.parametrize(
     ("typed", "incomplete"),
     [
-        ("", "inst"),
-        ("instance", "st"),
-        ("instance show", "--"),
+        ("host", "sh"),
+        ("--json", "inst"),
+        ("instance list", "--state=r"),
+        ("instance ssh web --", "-"),
         ("instance show", "'open"),
         ("instance show web", ""),
         ("instance list --state", "="),
