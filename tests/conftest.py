@@ -88,6 +88,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.help:  # pytest has stopped parsing its options
+        return
     config.pluginmanager.register(LayerTimes(), "layer-times")
     is_default_run = not (config.option.file_or_dir or config.option.system or config.option.lab or SOAK)
     config.pluginmanager.register(NotRun(is_default_run=is_default_run), "not-run")
