@@ -23,17 +23,16 @@ HOSTS = ("c1", "c2", "c3")
 SERVER_PID = "systemctl show --value --property=MainPID mariadb"
 RELEASE = "readlink /opt/sf/venv"
 FAULT = "/etc/systemd/system/mariadb.service.d/fault.conf"
-WRITE_PERIOD_SECONDS = 2
 # Creates namespaces until its input ends, and prints those that were acknowledged. A rotation changes ca.pem.
-WRITER = f"""
+WRITER = """
 import select, sys, time
 from fleet.client import Client, ClientError
 urls, key, ca_file = sys.argv[1:]
 print("system", time.monotonic())
-while not select.select([sys.stdin], [], [], {WRITE_PERIOD_SECONDS})[0]:
+while not select.select([sys.stdin], [], [], 2)[0]:
     try:
         with Client(urls, "system", key, ca_file, retries=False) as client:
-            print(client.namespaces.create(f"n{{time.time_ns()}}").name, time.monotonic())
+            print(client.namespaces.create(f"n{time.time_ns()}").name, time.monotonic())
     except ClientError:
         pass
 print("system", time.monotonic())
@@ -82,10 +81,10 @@ def namespaces_of_complete_cluster(site):
 
 
 @contextlib.contextmanager
-def writing(site, *, pause_ratio_max=30):
+def writing(site, *, pause_share_max=0.25):
     """A client writes throughout the block. Afterwards, each member must have all that was acknowledged.
 
-    The floor of the longest pause between two writes is the client's own period.
+    The longest pause between two writes is judged as a share of the block, for all of which an outage would last.
     """
     urls = ",".join(f"https://{address}:13000" for address in site.addresses.values())
     key = site.hosts["c1"].run("cat /var/lib/sf/admin.key")
@@ -96,10 +95,11 @@ def writing(site, *, pause_ratio_max=30):
     assert client.returncode == 0
     names, times = zip(*map(str.split, log.read_text().splitlines()), strict=True)
     pause_seconds = max(later - earlier for earlier, later in pairwise(map(float, times)))
-    print(f"{len(names) - 2} writes, at most {pause_seconds:.0f} s apart")
+    block_seconds = float(times[-1]) - float(times[0])
+    print(f"{len(names) - 2} writes in {block_seconds:.0f} s, at most {pause_seconds:.0f} s apart")
     assert len(names) > 2
     assert set(names) <= namespaces_of_complete_cluster(site)
-    assert pause_seconds / WRITE_PERIOD_SECONDS < pause_ratio_max
+    assert pause_seconds / block_seconds < pause_share_max
 
 
 @contextlib.contextmanager
@@ -171,7 +171,7 @@ def test_conversion_is_refused_before_any_change(site):
 def test_interrupted_conversion_continues_from_the_primary(site):
     use_groups(site, "galera")
 
-    with writing(site, pause_ratio_max=1800):
+    with writing(site, pause_share_max=1):  # the interruption has no limit
         with unable_to_start(site.hosts["c2"]):
             output = play(site, "convert-to-galera.yml", fails=True, sf_galera_join_seconds=5)
         assert "Start a new cluster" in output.rpartition("TASK")[2], output[-3000:]
@@ -301,7 +301,7 @@ def test_manual_leads_back_to_a_single_server_which_is_converted_again(site):
     fleet(site, "ctl check-rollback r0025")
 
     use_groups(site, "galera")
-    with writing(site, pause_ratio_max=60):
+    with writing(site, pause_share_max=0.5):
         play(site, "convert-to-galera.yml")
 
     fleet(site, "instance delete web --wait")

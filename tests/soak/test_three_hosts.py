@@ -145,6 +145,23 @@ def test_floating_address_and_admin_shell_outlive_an_api(fleet):
         holder.run("systemctl start sf-api")
 
 
+def test_rehearsal_of_the_checklist_switches_off_each_drained_host(fleet):
+    """Only a new guest migrates live, for the reason in `move_to`."""
+    for host in fleet.hosts:
+        survivor = fleet.others(host)[0]
+        for guest in fleet.guests:
+            guest.move_to(survivor)
+        created = fleet.api.instances.create(f"on-{host.name}", node=host.name, **SMALL_GUEST).wait()
+
+        survivor.run(f". /etc/sf/admin.sh; fleet node drain {host.name} --wait; fleet node fence {host.name}")
+
+        assert fleet.running_hosts() == fleet.others(host)
+        assert any(created.uuid in guests_on(other) for other in fleet.others(host))
+        fleet.return_to_service()
+        fleet.api.instances.delete(created.uuid).wait()
+    assert all(guest.is_writing() for guest in fleet.guests)
+
+
 @pytest.mark.parametrize(
     ("name", "fault", "action"),
     [
