@@ -87,7 +87,7 @@ class Output:
                     if cell_len(lines[-1] + GAP + field) > (self.width or 0):
                         lines.append(GAP)
                     lines[-1] += GAP + field
-                self.text("\n".join(lines))
+                self.lines(wrap(self.reworded("\n".join(lines)), self.width))
 
     def _print_heading(self, heading: str) -> None:
         if plain_console.is_enough():

@@ -30,12 +30,14 @@ def completed(line: str, folder) -> tuple[list[str], set[str]]:
 @pytest.mark.parametrize(
     ("line", "expected", "unused"),
     [
+        ("fleet inst", ["instance"], {"fleet.client", "fleet.model"}),
+        ("fleet instance stop web --wa", ["--wait", "--wait-seconds"], {"fleet.client", "fleet.model"}),
         ("fleet instance stop w", [], {"fleet.client.client", "fleet.model"}),
         ("fleet instance list --state ru", ["running"], {"fleet.client"}),
         ("fleet explain --strategy bi", ["binpack"], {"fleet.client", "numpy"}),
     ],
 )
-def test_completion_of_a_value_imports_no_command(line, expected, unused, tmp_path):
+def test_usual_completion_imports_no_command(line, expected, unused, tmp_path):
     offered, imported = completed(line, tmp_path)
 
     assert offered == expected
@@ -43,7 +45,7 @@ def test_completion_of_a_value_imports_no_command(line, expected, unused, tmp_pa
 
 
 def test_typer_completes_the_other_words(tmp_path):
-    offered, _ = completed("fleet inst", tmp_path)
+    offered, _ = completed("fleet --json inst", tmp_path)
 
     assert offered == ["instance"]
 

@@ -34,6 +34,7 @@ print_list()
         ("100", False),
         ("0", False),
         ("20", False),  # the headings take two lines
+        ("10", False),  # no table fits
         ("100 COLUMNS=60", False),
         ("100 COLUMNS=wide NO_COLOR=1", False),
         ("100 TERM=dumb", True),
