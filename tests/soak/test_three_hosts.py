@@ -151,7 +151,9 @@ def test_rehearsal_of_the_checklist_switches_off_each_drained_host(fleet):
         survivor = fleet.others(host)[0]
         for guest in fleet.guests:
             guest.move_to(survivor)
-        created = fleet.api.instances.create(f"on-{host.name}", node=host.name, **SMALL_GUEST).wait()
+        created = fleet.api.instances.create(f"on-{host.name}", **SMALL_GUEST).wait()
+        if created.node != host.name:
+            fleet.api.instances.migrate(created, node=host.name).wait(300)
 
         survivor.run(f". /etc/sf/admin.sh; fleet node drain {host.name} --wait; fleet node fence {host.name}")
 
