@@ -99,7 +99,8 @@ def writing(site, *, pause_share_max=0.25):
     print(f"{len(names) - 2} writes in {block_seconds:.0f} s, at most {pause_seconds:.0f} s apart")
     assert len(names) > 2
     assert set(names) <= namespaces_of_complete_cluster(site)
-    assert pause_seconds / block_seconds < pause_share_max
+    if pause_share_max is not None:
+        assert pause_seconds / block_seconds < pause_share_max
 
 
 @contextlib.contextmanager
@@ -171,7 +172,7 @@ def test_conversion_is_refused_before_any_change(site):
 def test_interrupted_conversion_continues_from_the_primary(site):
     use_groups(site, "galera")
 
-    with writing(site, pause_share_max=1):  # the interruption has no limit
+    with writing(site, pause_share_max=None):  # the outage lasts until the operator repeats the playbook
         with unable_to_start(site.hosts["c2"]):
             output = play(site, "convert-to-galera.yml", fails=True, sf_galera_join_seconds=5)
         assert "Start a new cluster" in output.rpartition("TASK")[2], output[-3000:]
