@@ -46,6 +46,14 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     items.sort(key=lambda item: stages.STAGES.index(stage_of(item.module)), reverse=True)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Function, call: pytest.CallInfo[None]):
+    lab = (item.funcargs or {}).get("lab")
+    if lab and call.excinfo:
+        call.excinfo.value.add_note(lab.last_output())
+    return (yield)
+
+
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """The summary can be an hour away."""
     if report.failed:

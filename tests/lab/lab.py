@@ -48,7 +48,10 @@ class Lab:
     def roll_out(self, playbook: str = "site.yml") -> None:
         done = self.site.play(playbook)
         (self.site.folder / "ansible.log").write_text(done.output)
-        assert done.returncode == 0, done.output[-6000:]
+        assert done.returncode == 0, done.output[-6000:] + self.last_output()
+
+    def last_output(self) -> str:
+        return "".join(machine.last_output() for machine in (self.h1, self.h2, self.server))
 
     def replace_code(self, wheel: Path) -> None:
         """Put other code into the installed release, which is much quicker than a roll-out. c1 compiles it for all."""

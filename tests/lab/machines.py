@@ -12,6 +12,7 @@ from tests.deploy.site import PrivateNetwork, wait_until
 from tests.lab import emulator
 
 BOOT_SECONDS_MAX = 900
+OUTPUT_CHARS_MAX = 4000
 # These spare the emulator work, or keep the kernel from distrusting its clock.
 KERNEL_OPTIONS = "no_timer_check mitigations=off tsc=reliable norandmaps nokaslr numa_balancing=disable init_on_alloc=0"
 # On a busy machine, udev can take longer to load these than systemd waits for a device.
@@ -119,10 +120,13 @@ class Machine:
         try:
             wait_until(booted, f"{self.name} boots", BOOT_SECONDS_MAX)
         except AssertionError as failure:
-            # Both files go with the site's folder.
-            failure.add_note(self._log.read_text()[-2000:])
-            failure.add_note(self._console.read_text(errors="replace")[-6000:])
+            failure.add_note(self.last_output())
             raise
+
+    def last_output(self) -> str:
+        """QEMU's messages and the kernel's console, which explain a machine that hangs. The site's end deletes both."""
+        files = [file for file in (self._log, self._console) if file.exists()]
+        return "".join(f"\n--- {file.name}\n{file.read_text(errors='replace')[-OUTPUT_CHARS_MAX:]}" for file in files)
 
     def run(self, script: str, *, check: bool = True, stdin: str = "") -> str:
         """Run a script as root."""
