@@ -12,7 +12,7 @@ from tests.deploy.site import PrivateNetwork, wait_until
 from tests.lab import emulator
 
 BOOT_SECONDS_MAX = 900
-OUTPUT_CHARS_MAX = 4000
+OUTPUT_CHARS_MAX = 6000
 # These spare the emulator work, or keep the kernel from distrusting its clock.
 KERNEL_OPTIONS = "no_timer_check mitigations=off tsc=reliable norandmaps nokaslr numa_balancing=disable init_on_alloc=0"
 # On a busy machine, udev can take longer to load these than systemd waits for a device.
