@@ -2,8 +2,10 @@
 
 import os
 import select
+import signal
 import subprocess
 import threading
+import time
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from xml.etree import ElementTree as ET
@@ -50,7 +52,7 @@ class Host:
             connection.nwfilterDefineXML(filter_xml(name))
         binding = ET.fromstring(f"<filterbinding>{OWNER}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
         put_filter(binding, Interface(mac=MAC, addresses=(f"{OWN}/24", "2001:db8::10/64"), filtered=True))
-        connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
+        self.binding = connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
         self.nat_rules = self.run(NAT_RULES)
         self.filter_rules = self.run(FILTER_RULES)
         assert "MASQUERADE" in self.nat_rules
@@ -85,9 +87,27 @@ class Host:
                     return True
         return False
 
+    @contextmanager
+    def halted_while_replacing_the_filter(self):
+        """libvirtd has linked the new rules, and has yet to remove the old ones. It advances in short steps."""
+
+        def has_both_after_a_step():
+            if not self.is_reloading():
+                self.libvirtd.send_signal(signal.SIGHUP)
+            self.libvirtd.resume()
+            time.sleep(0.001)
+            self.libvirtd.suspend()
+            rules = self.run(FILTER_RULES)
+            return "-j libvirt-J-guest" in rules and "-j libvirt-I-guest" in rules
+
+        try:
+            wait_until(has_both_after_a_step, seconds=SECONDS_MAX, what="the middle of a reload")
+            yield
+        finally:
+            self.libvirtd.resume()
+
     def wait_for_rules(self):
         wait_until(lambda: self.run(NAT_RULES) == self.nat_rules, seconds=SECONDS_MAX, what="the rules of NAT")
-        # libvirtd replaces the filter after the NAT. A flush in between makes it remove the copy that is put back.
         wait_until(lambda: not self.is_reloading(), seconds=SECONDS_MAX, what="the end of the reload")
         wait_until(lambda: self.run(FILTER_RULES) == self.filter_rules, seconds=SECONDS_MAX, what="the filter")
 
@@ -146,6 +166,30 @@ def test_rules_return_after_flushes_and_no_forged_frame_passes_meanwhile(host):
         wait_until(lambda: not host.problem.exists(), seconds=SECONDS_MAX, what="the end of a slow repair's report")
 
     assert "fleet" not in host.run("nft list tables")
+
+
+def test_flush_during_a_reload_of_libvirtd_lets_no_forged_frame_pass(host):
+    with host.watched(), host.forging():
+        host.let_libvirtd_reload(works=False)
+        with host.halted_while_replacing_the_filter():
+            host.run("nft flush ruleset")
+            wait_until(lambda: OWN in host.run(FILTER_RULES), seconds=SECONDS_MAX, what="the copy of the filter")
+        wait_until(lambda: not host.is_reloading(), seconds=SECONDS_MAX, what="the end of the reload")
+        assert OWN in host.run(FILTER_RULES)
+
+        host.let_libvirtd_reload(works=True)
+        host.wait_for_rules()
+
+
+def test_copy_of_a_filter_goes_with_its_guest(host):
+    with host.watched():
+        host.let_libvirtd_reload(works=False)
+        host.run("nft flush ruleset")
+        wait_until(lambda: OWN in host.run(FILTER_RULES), seconds=SECONDS_MAX, what="the copy of the filter")
+
+        host.binding.delete()
+
+        wait_until(lambda: "guest" not in host.run(FILTER_RULES), seconds=SECONDS_MAX, what="the removal of the copy")
 
 
 def test_filter_returns_without_libvirtd_and_lost_nat_is_reported_until_it_returns(host):
