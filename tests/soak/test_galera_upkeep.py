@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shutil
+import statistics
 import subprocess
 import sys
 import zipfile
@@ -81,10 +82,10 @@ def namespaces_of_complete_cluster(site):
 
 
 @contextlib.contextmanager
-def writing(site, *, pause_share_max=0.25):
+def writing(site, *, pause_ratio_max=25):
     """A client writes throughout the block. Afterwards, each member must have all that was acknowledged.
 
-    The longest pause between two writes is judged as a share of the block, for all of which an outage would last.
+    The longest pause between two writes is judged against the median pause, which is the client's undisturbed pace.
     """
     urls = ",".join(f"https://{address}:13000" for address in site.addresses.values())
     key = site.hosts["c1"].run("cat /var/lib/sf/admin.key")
@@ -94,13 +95,13 @@ def writing(site, *, pause_share_max=0.25):
         yield
     assert client.returncode == 0
     names, times = zip(*map(str.split, log.read_text().splitlines()), strict=True)
-    pause_seconds = max(later - earlier for earlier, later in pairwise(map(float, times)))
-    block_seconds = float(times[-1]) - float(times[0])
-    print(f"{len(names) - 2} writes in {block_seconds:.0f} s, at most {pause_seconds:.0f} s apart")
+    pauses = [later - earlier for earlier, later in pairwise(map(float, times))]
+    median_seconds = statistics.median(pauses)
+    print(f"{len(names) - 2} writes, usually {median_seconds:.1f} s and at most {max(pauses):.0f} s apart")
     assert len(names) > 2
     assert set(names) <= namespaces_of_complete_cluster(site)
-    if pause_share_max is not None:
-        assert pause_seconds / block_seconds < pause_share_max
+    if pause_ratio_max is not None:
+        assert max(pauses) / median_seconds < pause_ratio_max
 
 
 @contextlib.contextmanager
@@ -172,7 +173,7 @@ def test_conversion_is_refused_before_any_change(site):
 def test_interrupted_conversion_continues_from_the_primary(site):
     use_groups(site, "galera")
 
-    with writing(site, pause_share_max=None):  # the outage lasts until the operator repeats the playbook
+    with writing(site, pause_ratio_max=None):  # the outage lasts until the operator repeats the playbook
         with unable_to_start(site.hosts["c2"]):
             output = play(site, "convert-to-galera.yml", fails=True, sf_galera_join_seconds=5)
         assert "Start a new cluster" in output.rpartition("TASK")[2], output[-3000:]
@@ -302,7 +303,7 @@ def test_manual_leads_back_to_a_single_server_which_is_converted_again(site):
     fleet(site, "ctl check-rollback r0025")
 
     use_groups(site, "galera")
-    with writing(site, pause_share_max=0.5):
+    with writing(site, pause_ratio_max=50):
         play(site, "convert-to-galera.yml")
 
     fleet(site, "instance delete web --wait")
