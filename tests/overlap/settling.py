@@ -11,7 +11,7 @@ from fleet.ledger.records.history import decisions
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
-from fleet.model.errors import FleetError
+from fleet.model.errors import Conflict, FleetError
 from fleet.model.hardware import Assignment
 from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import POWERED, InstanceState
@@ -29,7 +29,7 @@ from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import has_own_disk
 from tests.overlap import choices, leftovers
 from tests.overlap.hosts import LOCKED
-from tests.overlap.steps.backups import delete_domain, rebuild_ledger
+from tests.overlap.steps.backups import adopt_domain, delete_domain, rebuild_ledger
 from tests.overlap.steps.base import Impossible, instance_named
 from tests.overlap.steps.instances import delete, update
 from tests.overlap.steps.nodes import power_on, regain_storage, run, start_worker, transfer
@@ -383,14 +383,24 @@ def _request_deletes(world: World) -> None:
     settle(world)
 
 
+def _clear_stray_domain(world: World, node_name: str, instance_name: str) -> None:
+    """A node that was removed during a migration may return with the only domain. fleet then advises to adopt it."""
+    try:
+        delete_domain(world, node_name, instance_name)
+    except Conflict as refusal:
+        if "use --adopt" not in refusal.detail or not world.nodes[node_name].was_removed:
+            raise
+        adopt_domain(world, node_name, instance_name)
+
+
 def _delete_everything(world: World) -> None:
-    """A delete may be refused once, if it corrects a restored ledger or the operator must remove a stray domain."""
+    """A delete may be refused once, if it corrects a restored ledger or the operator must clear a stray domain."""
     _request_deletes(world)
     may_repeat = world.was_restored
     for row in world.instances():
         for name in choices.registered_nodes(world):
             with suppress(FleetError):
-                delete_domain(world, name, row["name"])
+                _clear_stray_domain(world, name, row["name"])
                 may_repeat = True
                 settle(world)
     if may_repeat:

@@ -459,3 +459,24 @@ def test_a_repair_goes_on_once_the_domain_of_a_cancelled_clean_up_is_deleted():
         lead evacuate
     """)
     assert settled == {"a": "stopped on n2"}
+
+
+def test_the_only_domain_on_a_removed_node_outlasts_a_delete_until_it_is_adopted():
+    settled = play("""
+        node n1 2
+        node n2 4 nfs
+        create a 1 keep-room
+        run n1 a.create
+        resize a cpus=3
+        run n2 a.migrate
+        run n1 a.migrate operation.interruption
+        run n1 a.migrate 5
+        power_off n2 200
+        power_off n1 200
+        evacuate n2 restore
+        evacuate n1 restore+rebuild
+        lead evacuate
+        remove n2
+        register n2
+    """)
+    assert settled == {"a": "error on n1"}

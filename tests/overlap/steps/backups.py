@@ -56,6 +56,12 @@ def delete_domain(world, name, instance_name):
     domain_repairs.delete_domain(world.ctx, whole, found, ADMIN.by)
 
 
+def adopt_domain(world, name, instance_name):
+    """`fleet ctl audit-domains --adopt`. Only the settling does this."""
+    found = _audit(world).one(world.uuids[instance_name], name, has_domain=True)
+    domain_repairs.adopt_domain(world.ctx, found, ADMIN.by)
+
+
 def _audit(world: World) -> domain_audit.Audit:
     with patch.object(domain_audit, "PARALLEL_NODES", 1):  # the ledger has one connection
         return domain_audit.audit(world.ctx)
