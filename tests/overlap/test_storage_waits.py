@@ -114,6 +114,15 @@ def test_forced_stop_of_an_unfinished_fork_fails_at_once(world):
     assert "stop it later" in latest(world, "b.stop")["error"]
 
 
+@pytest.mark.parametrize(("steps", "node", "name"), [STALLS["reboot"], STALLS["fork"]], ids=["source", "earlier_fork"])
+def test_forced_stop_of_a_fork_fails_when_an_operation_ahead_of_the_fork_stalls(world, steps, node, name):
+    do(world, f"{steps}; fork a c force; power c force-stop; run n1 c.fork; run n1 c.stop")
+    do(world, f"lose_storage {node}; run {node} {name}")
+    work(world)
+
+    assert latest(world, "c.stop")["state"] == "failed"
+
+
 def test_forced_stop_follows_a_guest_that_has_left_and_keeps_its_old_disks(world):
     stall(world, "migrate a n2; run n2 a.migrate; run n1 a.migrate", "n2", "a.migrate")
     do(world, "power a force-stop")

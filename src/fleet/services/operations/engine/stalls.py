@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import copies
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import OperationView
+from fleet.model.operation import OperationView, StoredOperation
 from fleet.model.operation_params import ForkParams
 from fleet.model.waits import DiskWait
 from fleet.queue.jobs import WakeUp
@@ -24,7 +24,7 @@ def is_stalled(db: Database, first: OperationView) -> bool:
     """For the first operation of a queue. While a worker holds it, its storage may be back."""
     if first.state is not OperationState.PENDING:
         return False
-    source = ForkParams.of(first.params).source if first.kind is OperationKind.FORK else first.instance_uuid
+    source = _owner_of_disks(first)
     return _any_waits(operations.unfinished(db, source)) or has_stalled_fork(db, source)
 
 
@@ -52,6 +52,18 @@ def wake_forced_stops(ctx: NodeAccess, instance_uuid: str) -> None:
     for queued in operations.unfinished(ctx.database, instance_uuid):
         if queued.is_forced_stop:
             ctx.wake(WakeUp(queued.uuid, queued.node_id, queued.lease_number))
+
+
+def announce(ctx: NodeAccess, stalled: StoredOperation) -> None:
+    """Wake each forced stop that may be waiting behind the operation: an instance and its forks take turns."""
+    source = _owner_of_disks(stalled)
+    wake_forced_stops(ctx, source)
+    for fork in operations.among(ctx.database, copies.forks_of(ctx.database, source)):
+        wake_forced_stops(ctx, fork.instance_uuid)
+
+
+def _owner_of_disks(operation: StoredOperation) -> str:
+    return ForkParams.of(operation.params).source if operation.kind is OperationKind.FORK else operation.instance_uuid
 
 
 def _any_waits(unfinished: Iterable[OperationView]) -> bool:

@@ -25,7 +25,6 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import REPLACING_STEP, Interruption, MigrationStep, WorkResult
-from fleet.model.operation_params import ForkParams
 from fleet.model.waits import DiskWait
 from fleet.services.operations.changes import resize
 from fleet.services.operations.deletion import clean
@@ -49,9 +48,7 @@ def wait_for_storage(operation: HeldOperation, problem: Text) -> WorkResult:
     if result is not None:
         return result
     result = disk_waits.wait(operation, DiskWait.STORAGE, public_problem)
-    stalls.wake_forced_stops(operation.ctx, leased.instance_uuid)
-    if leased.kind is OperationKind.FORK:
-        stalls.wake_forced_stops(operation.ctx, ForkParams.of(leased.params).source)
+    stalls.announce(operation.ctx, leased)
     return result
 
 
