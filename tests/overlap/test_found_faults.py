@@ -480,3 +480,20 @@ def test_the_only_domain_on_a_removed_node_outlasts_a_delete_until_it_is_adopted
         register n2
     """)
     assert settled == {"a": "error on n1"}
+
+
+def test_a_rebuilt_guest_keeps_its_writes_if_its_new_node_dies_before_the_report():
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2
+        power_off n1 200
+        evacuate n1 rebuild
+        lead evacuate
+        run n2 a.evacuate hypervisor.guest
+        power_off n2
+        evacuate n2
+        lead evacuate
+    """)
+    assert settled == {"a": "running on n1"}

@@ -32,7 +32,6 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState
 from fleet.model.operation import AFTER_RESTART, CREATING_STEP, FORCED, MigrationStep, OperationView
 from fleet.model.task import TaskKind
-from fleet.model.virtual_hardware import begins_blank
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine.undo import Leftovers, abort_move, leftovers_of
@@ -65,8 +64,8 @@ def end_at_fence(
         arrived = migrate.arrival(instance, move, reservation)
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
     leftovers = leftovers_of(move) if move.kind is OperationKind.EVACUATE else Leftovers.DELETED
-    if instance.lost_from == InstanceState.CREATING and move.step == CREATING_STEP and begins_blank(instance.request):
-        leftovers = Leftovers.DISK_KEPT  # the evacuation may have booted the installer, and no other node has its work
+    if move.step == CREATING_STEP:
+        leftovers = Leftovers.DISK_KEPT  # the evacuation may have booted the guest, and no other node has its writes
     if move.node_id == reservation.source:
         copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
         if copy is Copy.COMPLETE:
