@@ -12,11 +12,12 @@ from tests.overlap.violation import Violation
 from tests.overlap.written_data import LOST
 
 SEEDS_MAX = 500
+NEVER_TRUE = "a recorded size was never true"
 # The theme in which each fault is searched, and the rule that it breaks.
 FAULTS = {
     undone_fixes.removing_a_node_strands_its_work: (themes.GENERAL, "work stays open"),
     undone_fixes.a_returning_node_opens_at_once: (themes.GENERAL, "a node is over its limit"),
-    undone_fixes.a_fork_keeps_the_size_of_a_cancelled_resize: (themes.GENERAL, "a recorded size was never true"),
+    undone_fixes.a_fork_keeps_the_size_of_a_cancelled_resize: (themes.CANCELLED_RESIZES, NEVER_TRUE),
     undone_fixes.an_evacuation_undoes_a_rollback: (themes.GENERAL, "an evacuation brings back rejected data"),
     undone_fixes.a_delete_goes_on_after_a_failed_copy: (themes.FAILING_COPIES, f"{LOST} {WITHOUT_COPY}"),
     undone_fixes.a_restore_takes_a_name_for_the_disk: (themes.REUSED_NAMES, f"{LOST} {BY_NAME}"),

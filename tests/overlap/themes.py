@@ -19,6 +19,7 @@ class Theme:
 GENERAL = Theme()
 GROUPS = Theme(weights={"create_group": 8, "delete": 3}, create="create_group")
 RARE_COMMANDS = Theme(weights={"adopt": 3, "backtest": 0.7})
+CANCELLED_RESIZES = Theme(subject={"resize": 5, "disk_gb": 6, "fork": 8, "cancel": 5, "run": 0.3}, promptness=(0,))
 HARDWARE = Theme(
     subject={"power": 2, "stop": 2, "resize": 0.5, "migrate": 1.5, "power_off": 0.5, "cancel": 1, "disturb": 1},
     weights={"create_with": 5, "refit": 12, "equip": 1.5},
