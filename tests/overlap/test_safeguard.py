@@ -290,6 +290,19 @@ def test_a_guest_that_has_left_the_dead_node_is_not_evacuated(world):
     assert_job_refused(world, "n2", "evacuate", "the guest runs on node n3 already")
 
 
+@pytest.mark.parametrize(("request_line", "job"), [("delete a", "a.delete"), ("remove_disk a data", "a.remove_disk")])
+def test_no_disk_goes_before_the_dead_source_of_a_forgotten_migration_answers(world, request_line, job):
+    do(world, f"{SHARED}; add_disk a data; run n1 a.add_disk; back_up; {PROTECT}; {TO_N2}; run n1 a.clean")
+    do(world, "migrate a n1; run n1 a.migrate; power_off n2 200; restore_ledger")
+    before = contents(world)
+
+    do(world, f"{request_line}; run n1 {job}")
+
+    assert last_operation(world).error.startswith("waits for an answer from node n2")
+    assert contents(world) == before
+    assert "a" in settle_and_check(world)
+
+
 def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
     do(world, "node n1; create a; node n2")
     lose(world, f"run n1 a.create; {TO_N2}; run n1 a.clean")

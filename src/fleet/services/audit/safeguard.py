@@ -8,6 +8,7 @@
 | an evacuation finds its guest running on a third node     | fails         | stays, for a rebuild                     |
 | a boot or an evacuation finds a newer copy elsewhere      | waits         | has that node surveyed                   |
 | a node that has marked or reported the guest is silent    | waits         |                                          |
+| no domain is found, and a restore awaits a node's answer  | waits         |                                          |
 
 The ledger takes no record while destructive work is open. So each outdated operation meets the old revision.
 """
@@ -118,10 +119,13 @@ def check_other_nodes(
         if follows:
             _follow(operation, users[0])
         return result
+    # A migration's destination replaces the source's marker, so after a restore a lone own marker proves nothing.
+    unsurveyed_ids = _unsurveyed_nodes(operation) if marks and not keys and not has_domain else set()
     for node in answers.silent:
         # A failed migration leaves its destination's marker, and the death of that node must not block the guest.
         has_marked = node.node_id in marker_ids and not (has_domain and node.state == NodeState.MISSING)
-        if node.node_id not in stale_ids and (has_marked or uuid in node.reported):
+        may_have_domain = has_marked or uuid in node.reported or node.node_id in unsurveyed_ids
+        if node.node_id not in stale_ids and may_have_domain:
             why = f"waits for an answer from node {node.name}, which may have the guest's domain"
             if operation.leased.kind not in {OperationKind.DELETE, OperationKind.CLEAN} and operation.interruption():
                 return _refuse(operation, f"it was ended while it {why}", InstanceState.ERROR, is_replay=False)
@@ -179,6 +183,12 @@ def _doubt_if_rival(operation: HeldOperation, found: Sequence[Sighting]) -> bool
 def _nodes_with_keys(operation: HeldOperation, keys: Collection[str]) -> set[int]:
     nodes = abilities.listing(operation.db) if keys else []
     return {node.node_id for node in nodes if node.endpoint and marker_key(node.endpoint.uri) in keys}
+
+
+def _unsurveyed_nodes(operation: HeldOperation) -> set[int]:
+    if not surveys.is_unconfirmed(operation.db, operation.instance_uuid):
+        return set()
+    return {node.node_id for node in surveys.unfinished(operation.db) if node.survey is surveys.SurveyState.DUE}
 
 
 def _possible_hosts(
