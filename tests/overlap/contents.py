@@ -38,6 +38,7 @@ class Contents:
         self._counts: Counter[str] = Counter()  # of snapshots, by the name of their instance
         self._announced: dict[tuple[str, str], Move] = {}  # by dry runs; by the task's id and the instance's uuid
         self._without_peer: set[str] = set()  # the evacuations whose dry run had no other node on the storage
+        self._known_snapshots: dict[str, set[str]] = {}  # at the dry run, by the task's id
         self._replacing: set[str] = set()  # the restores that have replaced a disk
         self._origins: dict[str, set[str]] = defaultdict(set)  # the first entries of all its disks, by instance
         self._checked_until = 0
@@ -76,6 +77,7 @@ class Contents:
 
     def follow_dry_run(self, evacuation: Task, chosen: Mapping[str, str]) -> None:
         """`chosen` has the operator's snapshots, by instance."""
+        self._known_snapshots[evacuation.id] = set(self.snapshots)
         dead = self._world.nodes[evacuation.node]
         # A node that was removed and registered again may not have reported its storage yet.
         peers = [node for node in self._world.nodes.values() if node is not dead and not node.was_removed]
@@ -169,12 +171,15 @@ class Contents:
         return True
 
     def _check_as_announced(self, operation: Row, params: dict[str, str]) -> None:
-        """An evacuation follows its dry run, unless that snapshot is gone or spoiled, or the disk can be kept."""
+        """An evacuation follows its dry run, unless that snapshot is gone or spoiled, or more data can be kept."""
         ((task_id,),) = self._world.db.rows("SELECT task_id FROM task_moves WHERE operation_id = ?", operation["uuid"])
         move = self._announced.get((task_id, operation["instance_uuid"]))
         if move is None or move.details.get("snapshot") in self._world.invariants.deleted_snapshots:
             return
         if self._world.db.rows(SPOILED, move.details.get("snapshot")):
+            return
+        is_newer = params["method"] == "restore" and params["snapshot"] not in self._known_snapshots[task_id]
+        if is_newer and move.details["action"] == "rebuild":
             return
         if params["method"] == "restart":
             has_arrived_since = move.details["action"] == "none"

@@ -181,11 +181,12 @@ def settle(world: World) -> None:
 
 
 def _unblock_repairs(world: World) -> None:
-    """A domain whose clean-up was cancelled makes the safeguard refuse a repair. Do what the refusal advises."""
+    """A domain that has lost its clean-up makes the safeguard refuse a repair. Do what the refusal advises."""
     left_alone = _left_alone(world)
     for row in world.instances():
         for name, node in world.nodes.items():
-            is_stray = node.node_id != row["node_id"] and (row["uuid"], node.node_id) in left_alone
+            lacks_clean_up = node.was_removed or (row["uuid"], node.node_id) in left_alone
+            is_stray = node.node_id != row["node_id"] and lacks_clean_up
             if is_stray and node.is_registered and row["uuid"] in node.host.guests and _lacks_disk(world, row):
                 with suppress(FleetError):  # the instance is busy, so the next round tries again
                     delete_domain(world, name, row["name"])
