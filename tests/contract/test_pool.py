@@ -324,8 +324,10 @@ def test_restore_notices_later_writes_and_cannot_commit_once_removed(rig: PoolRi
 def test_disk_that_was_set_aside_returns(rig: PoolRig, *, is_replacement_deleted: bool) -> None:
     rig.disk_with(ROOT, "original")
     aside = rig.volumes.aside(SUFFIX)
+    assert not aside.has_whole(ROOT)
     aside.take(ROOT)
     assert aside.location(ROOT) is not None
+    assert rig.seen_elsewhere.aside(SUFFIX).has_whole(ROOT)
     rig.disk_with(ROOT, "replacement")
     aside.take(ROOT)
     assert rig.read(ROOT) == "replacement"
@@ -335,7 +337,7 @@ def test_disk_that_was_set_aside_returns(rig: PoolRig, *, is_replacement_deleted
     for _ in range(2):
         rig.seen_elsewhere.aside(SUFFIX).give_back(ROOT)
 
-    assert (rig.read(ROOT), aside.location()) == ("original", None)
+    assert (rig.read(ROOT), aside.location(), aside.has_whole(ROOT)) == ("original", None, False)
 
 
 def test_stale_copy_is_out_of_reach_and_spares_that_of_an_earlier_move(rig: PoolRig) -> None:

@@ -62,7 +62,7 @@ REFUSABLE = {
     "move_disk",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}
-CHANGING |= {"set_aside_disks", "put_back_disks", "settle_disk_move", "discard_spare"}
+CHANGING |= {"set_aside_disks", "set_aside_replacements", "put_back_disks", "settle_disk_move", "discard_spare"}
 
 
 class NodeCalls:

@@ -209,6 +209,17 @@ class HostDisks(Hypervisor):
         kept = f"{uuid}.{suffix}"
         return {disk.name: kept for disk in disks if self.file(kept, disk)}
 
+    def set_aside_replacements(self, uuid, displacement, suffix):
+        disks = (*displacement.set_aside, *displacement.added)
+        self.require_online(*(disk.pool for disk in disks))
+        for disk in disks:
+            is_installed = disk in displacement.added or self.file(f"{uuid}.{displacement.suffix}", disk)
+            if is_installed and self.file(uuid, disk):
+                self._require_unlocked(uuid, disk.pool, disk.name)
+                self.pools[disk.pool].set_aside_disk(uuid, disk.name, suffix)
+        kept = f"{uuid}.{suffix}"
+        return [kept for disk in disks if self.file(kept, disk)]
+
     def put_back_disks(self, uuid, disks, suffix):
         self.require_online(*(disk.pool for disk in disks))
         for disk in disks:

@@ -497,3 +497,68 @@ def test_a_rebuilt_guest_keeps_its_writes_if_its_new_node_dies_before_the_report
         lead evacuate
     """)
     assert settled == {"a": "running on n1"}
+
+
+def test_a_restored_guest_keeps_its_writes_on_shared_storage_if_its_new_node_dies_before_the_report():
+    settled = play("""
+        node n1
+        pool n1 nfs
+        create_with_disks a
+        run n1 a.create
+        snapshot a
+        run n1 a.snapshot
+        node n2
+        pool n2 nfs
+        power_off n1 200
+        evacuate n1 restore
+        lead
+        lead
+        run n2 a.evacuate hypervisor.guest
+        power_off n2
+        evacuate n2
+        lead
+    """)
+    assert settled == {"a": "running on n1"}
+
+
+def test_an_evacuation_takes_a_first_snapshot_that_has_ended_since_its_dry_run():
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2
+        snapshot a scheduled
+        power_off n1 200
+        evacuate n1 restore+rebuild
+        power_on n1 unheard
+        run n1 a.snapshot
+        power_off n1
+        lead evacuate
+    """)
+    assert settled == {"a": "running on n2"}
+
+
+def test_a_repair_goes_on_once_the_domain_on_a_removed_source_is_deleted():
+    settled = play("""
+        node n2 2 nfs
+        pool n2 nfs
+        create_with_disks b sleepy
+        run n2 b.create
+        node n3 3 nfs
+        pool n3 nfs
+        migrate b
+        run n3 b.migrate
+        run n2 b.migrate hypervisor.migrating
+        transfer n2 b
+        power_off n2
+        evacuate n2 restore
+        lead evacuate
+        run n3 b.migrate effect
+        remove n2
+        resize_disk b logs
+        power_off n3
+        register n2
+        evacuate n3 restore
+        lead evacuate
+    """)
+    assert settled == {"b": "running on n3"}

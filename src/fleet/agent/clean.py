@@ -1,5 +1,6 @@
 """Removing what a move left on a node without the guest."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from fleet.agent import safeguard
@@ -23,12 +24,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return job
     if not _await_moves(attempt):
         return attempt.retry("the node still works on the move that has ended")
-    kept_paths = []
     try:
-        if isinstance(job, Displacement):
-            put_back(attempt, job)
-        else:
-            kept_paths = _remove(attempt, job)
+        kept_paths = put_back(attempt, job) if isinstance(job, Displacement) else _remove(attempt, job)
     except HypervisorError as error:
         return attempt.retry(error.detail)
     attempt.fault("worker_after_hypervisor_clean")
@@ -49,15 +46,21 @@ def _await_moves(attempt: OperationAttempt) -> bool:
     return False
 
 
-def put_back(attempt: OperationAttempt, displacement: Displacement) -> None:
+def put_back(attempt: OperationAttempt, displacement: Displacement, *, may_have_run: bool = True) -> Sequence[str]:
+    """Undo an evacuation on shared storage. Return the paths of the disks to which its guest may have written."""
     attempt.worker.require_storage()
     pools = {disk.pool for disk in (*displacement.set_aside, *displacement.added)}
     has_domain = safeguard.require_current(attempt)
     safeguard.require_sole_user(attempt, pools, has_domain=has_domain)
     attempt.renew_lease()  # without it, another evacuation may have started the guest
+    kept_paths: Sequence[str] = ()
+    if may_have_run:
+        suffix = AsideReason.OUTDATED.suffix(displacement.suffix)  # the same on each node that may repeat this
+        kept_paths = attempt.driver.set_aside_replacements(attempt.instance_uuid, displacement, suffix)
     attempt.driver.put_back_disks(attempt.instance_uuid, displacement.set_aside, displacement.suffix)
     for disk in displacement.added:
         attempt.driver.delete_disk(attempt.instance_uuid, disk)
+    return kept_paths
 
 
 def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:

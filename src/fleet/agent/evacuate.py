@@ -124,5 +124,5 @@ def _keep_namesakes(attempt: OperationAttempt, added: Sequence[Disk]) -> None:
 def _abort(attempt: OperationAttempt, job: EvacuationJob, why: str, *, has_begun: bool) -> WorkResult:
     if has_begun and job.displacement:
         with suppress(HypervisorError, StorageOffline):  # the next node that uses the disks tries again
-            clean.put_back(attempt, job.displacement)
+            clean.put_back(attempt, job.displacement, may_have_run=False)
     return attempt.call(evacuate.abort, why)

@@ -34,6 +34,7 @@ from fleet.model.keyboard import KeyPress
 from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
+from fleet.model.operation_params import Displacement
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
@@ -606,6 +607,10 @@ class Hypervisor(Protocol):
         A repeat with the same suffix leaves the disks that have replaced them.
         """
         return {}
+
+    def set_aside_replacements(self, uuid: str, displacement: Displacement, suffix: str) -> Sequence[str]:
+        """Keep the disks that an evacuation has installed, before it is undone. Return their new paths."""
+        return ()
 
     def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
         """Undo `set_aside_disks`, on any node of that storage. A disk that returns deletes its replacement."""

@@ -83,6 +83,10 @@ class Aside(ABC):
         """A repeat leaves the disk that has replaced it. A disk taken without its variables gets no replacement."""
 
     @abstractmethod
+    def has_whole(self, name: str) -> bool:
+        """Whether the whole disk is here, so that whatever the guest has under its name is a replacement."""
+
+    @abstractmethod
     def give_back(self, name: str) -> None:
         """Undo `take`. A disk that returns deletes its replacement."""
 

@@ -69,6 +69,14 @@ def by_disk(files: PoolFiles) -> dict[str, str]:
     return {name: content for (place, name), content in files.contents.items() if not place.startswith("n1/")}
 
 
+# The guest has run on these disks before the death of its destination, so they stay as leftovers.
+BOOTED_DISKS = dict.fromkeys(("root", "data", "logs", "removed"), "snapshot")
+
+
+def set_aside(files: PoolFiles) -> dict[str, str]:
+    return {disk: content for (_place, disk, _suffix), content in files.aside.items()}
+
+
 def lose_destination(site: Outage) -> str:
     """Let the destination of a restore die after it has started the guest. Return its name."""
 
@@ -179,7 +187,8 @@ def test_source_returns_only_with_its_own_disks(site: Outage, files: PoolFiles) 
 
     files.revive("n1")
     files.revive(destination)
-    assert (files.contents, files.aside, ledger_state(site, files.uuid)) == (before, {}, ("running", "n1", 1))
+    assert (files.contents, ledger_state(site, files.uuid)) == (before, ("running", "n1", 1))
+    assert set_aside(files) == BOOTED_DISKS
 
 
 def test_next_evacuation_puts_the_disks_back_first(site: Outage, files: PoolFiles) -> None:
@@ -194,7 +203,7 @@ def test_another_node_puts_the_disks_back_for_a_source_that_is_given_up(site: Ou
     destination = lose_destination(site)
     lost_node.give_up(site.context, "n1", ADMIN)
     files.revive(destination)
-    assert (files.contents, files.aside) == (before, {})
+    assert (files.contents, set_aside(files)) == (before, BOOTED_DISKS)
 
 
 def test_put_back_waits_for_the_next_node_of_the_storage(site: Outage, files: PoolFiles) -> None:
@@ -213,7 +222,7 @@ def test_put_back_waits_for_the_next_node_of_the_storage(site: Outage, files: Po
     files.revive(destination)
     removed_node.end_stranded(site.context)
     site.work()
-    assert (files.contents, files.aside) == (before, {})
+    assert (files.contents, set_aside(files)) == (before, BOOTED_DISKS)
 
 
 def test_delete_of_lost_instance_without_data_disks_frees_shared_storage(site: Outage) -> None:

@@ -33,6 +33,7 @@ class PoolFiles:
                 "delete_disk",
                 "set_aside",
                 "set_aside_disks",
+                "set_aside_replacements",
                 "put_back_disks",
             ):
                 setattr(driver, call, partial(self._call, getattr(driver, call), node.name))
@@ -104,6 +105,13 @@ class PoolFiles:
             if (*key, suffix) not in self.aside:
                 self.aside[*key, suffix] = self.contents.pop(key)
         return {disk.name: f"{suffix}/{disk.name}" for disk in disks}
+
+    def _set_aside_replacements(self, node, uuid, displacement, suffix):
+        replaced = [
+            disk for disk in displacement.set_aside if (*self._key(node, disk), displacement.suffix) in self.aside
+        ]
+        installed = [disk for disk in (*replaced, *displacement.added) if self._key(node, disk) in self.contents]
+        return list(self._set_aside_disks(node, uuid, installed, suffix).values())
 
     def _put_back_disks(self, node, _uuid, disks, suffix):
         for key in [self._key(node, disk) for disk in disks]:

@@ -86,6 +86,7 @@ from fleet.model.image import Image
 from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.operation_params import Displacement
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.units import MIB
@@ -702,6 +703,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
         return self._leftovers.set_aside_disks(uuid, disks, suffix)
+
+    def set_aside_replacements(self, uuid: str, displacement: Displacement, suffix: str) -> Sequence[str]:
+        return self._leftovers.set_aside_replacements(uuid, displacement, suffix)
 
     def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
         self._leftovers.put_back_disks(uuid, disks, suffix)

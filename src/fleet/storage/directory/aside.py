@@ -41,6 +41,9 @@ class AsideFolder(Aside):
         temporary.touch()
         rename_durably(temporary, self._receipt(name))
 
+    def has_whole(self, name: str) -> bool:
+        return self._receipt(name) in files_in(self.path) and bool(_parts(self.path, name))
+
     def give_back(self, name: str) -> None:
         originals = _parts(self.path, name)
         if self._receipt(name) in files_in(self.path):

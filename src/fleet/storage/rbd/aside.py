@@ -46,6 +46,10 @@ class AsideImages(Aside):
         self.guest.images.touch(self._kept.name(_receipt(name)))
 
     @shared_listings(anew=True)
+    def has_whole(self, name: str) -> bool:
+        return _receipt(name) in self._kept.listed() and bool(_with_variables(self._kept, name))
+
+    @shared_listings(anew=True)
     def give_back(self, name: str) -> None:
         originals = _with_variables(self._kept, name)
         if _receipt(name) in self._kept.listed():

@@ -18,6 +18,7 @@ from fleet.hypervisor.libvirt.disks import data_disks
 from fleet.hypervisor.libvirt.xml import domain as domain_xml
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import HypervisorError, StorageOffline
+from fleet.model.operation_params import Displacement
 from fleet.storage.directory.disk_files import data_path, is_blank
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, wait_until_it_serves
@@ -282,6 +283,23 @@ def test_disk_that_is_set_aside_outlasts_a_delete(nodes: list[Node]) -> None:
     b.driver.delete(UUID, pools=SPEC.pools)
 
     assert (Path(kept["shared"]).exists(), path_of(b, SHARED).exists()) == (True, False)
+
+
+def test_only_the_replacement_of_a_disk_is_kept_however_often_an_evacuation_is_undone(nodes: list[Node]) -> None:
+    a, b = nodes
+    a.driver.create(replace(SPEC, starts=False))
+    displacement = Displacement("old", set_aside=(SHARED,), added=())
+    original = path_of(b, SHARED).read_bytes()
+    assert a.driver.set_aside_replacements(UUID, displacement, "new") == []
+    b.driver.set_aside_disks(UUID, [SHARED], "old")
+    path_of(b, SHARED).write_bytes(b"written by the evacuated guest")
+
+    for _ in range(2):
+        [kept] = a.driver.set_aside_replacements(UUID, displacement, "new")
+        a.driver.put_back_disks(UUID, [SHARED], "old")
+
+    assert Path(kept).read_bytes() == b"written by the evacuated guest"
+    assert path_of(a, SHARED).read_bytes() == original
 
 
 @pytest.mark.parametrize("disk", [Disk("logs", 1), LOCAL], ids=lambda disk: disk.pool)

@@ -15,6 +15,7 @@ from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import HypervisorError, StorageOffline, file_errors, refused
 from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolEntry, PoolPage, is_note
+from fleet.model.operation_params import Displacement
 from fleet.storage import kept_disks
 from fleet.storage.file_locks import require_unlocked
 from fleet.storage.footprints import CHANGED, require_unchanged
@@ -62,6 +63,23 @@ class GuestLeftovers:
                     aside.take(disk.name)
                 if kept := aside.location(disk.name):
                     locations[disk.name] = kept
+        return locations
+
+    def set_aside_replacements(self, uuid: str, displacement: Displacement, suffix: str) -> Sequence[str]:
+        disks = (*displacement.set_aside, *displacement.added)
+        volumes = self.storage.online(uuid, {disk.pool for disk in disks})
+        self.access.finish_restore(uuid, volumes.keys())
+        locations = []
+        with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
+            for disk in disks:
+                in_pool = volumes[disk.pool]
+                aside = in_pool.aside(suffix)
+                is_installed = disk in displacement.added or in_pool.aside(displacement.suffix).has_whole(disk.name)
+                if is_installed and in_pool.find(disk.name):
+                    self.storage.require_unlocked(uuid, [disk.pool], disk.name)
+                    aside.take(disk.name)
+                if kept := aside.location(disk.name):
+                    locations.append(kept)
         return locations
 
     def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
