@@ -13,6 +13,7 @@ from tests.compat.installation import (
     FOURTH,
     MIGRATION_POINTS,
     SECOND,
+    SIXTH,
     THIRD,
     Installation,
     from_releases,
@@ -31,7 +32,7 @@ TRIPWIRE = f"""
 """
 
 
-@from_releases(FIRST, FIFTH, soak=(SECOND, THIRD, FOURTH))
+@from_releases(FIRST, FIFTH, soak=(SECOND, THIRD, FOURTH, SIXTH))
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -55,7 +56,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FIFTH, soak=(FIRST, SECOND, THIRD, FOURTH))
+@from_releases(FIFTH, soak=(FIRST, SECOND, THIRD, FOURTH, SIXTH))
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -95,7 +96,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH))
+@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH, SIXTH))
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -130,7 +131,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH))
+@from_releases(FIFTH, soak=(SECOND, THIRD, FOURTH, SIXTH))
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
