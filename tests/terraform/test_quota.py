@@ -3,9 +3,9 @@
 import pytest
 
 from fleet.client import Client
-from fleet.trial.control_plane import LocalControlPlane
 from tests.provision import OPENTOFU, required
 from tests.servers import free_port
+from tests.support.programs.forking_plane import ForkingPlane
 from tests.terraform.workspace import Workspace, standing_provider
 
 pytestmark = pytest.mark.system
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.system
 def access(tmp_path_factory, redis_server):
     required(OPENTOFU)
     state = tmp_path_factory.mktemp("cluster") / "var"
-    with LocalControlPlane(port=free_port(), state=state, simulated=[], redis_url=redis_server.url()) as plane:
+    with ForkingPlane(port=free_port(), state=state, simulated=[], redis_url=redis_server.url()) as plane:
         yield {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port, wait_until
 from tests.support.api.scripted_api import dead_host
 from tests.support.api.served import As, Ended
 from tests.support.guests.discs import boot_disc
 from tests.support.programs import outside_tools
+from tests.support.programs.forking_plane import ForkingPlane
 
 pytestmark = pytest.mark.system
 
@@ -48,7 +48,7 @@ print(json.dumps([near, refusal, resources, client.get_namespace("lib")]))
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory):
     nodes = [{"name": name, "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500} for name in NODES]
-    with LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("sf"), simulated=nodes) as running:
+    with ForkingPlane(port=free_port(), state=tmp_path_factory.mktemp("sf"), simulated=nodes) as running:
         yield running
 
 

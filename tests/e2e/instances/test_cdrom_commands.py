@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.guests.discs import boot_disc
+from tests.support.programs.forking_plane import ForkingPlane
 
 pytestmark = pytest.mark.system
 
@@ -16,7 +16,7 @@ NODE = {"name": "a", "cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500}
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
     """What the fixture `fleet` needs, of a cluster that has a worker."""
-    with LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("discs"), simulated=[NODE]) as plane:
+    with ForkingPlane(port=free_port(), state=tmp_path_factory.mktemp("discs"), simulated=[NODE]) as plane:
         yield SimpleNamespace(url=plane.url, key_file=plane.state / "admin.key")
 
 

@@ -11,10 +11,10 @@ import pytest
 from fleet.client import Client, Operation
 from fleet.client.instances import Operations
 from fleet.model.operation import NEXT_START
-from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.api.served import Fleet, Names
 from tests.support.programs.browser import open_page
+from tests.support.programs.forking_plane import ForkingPlane
 
 pytestmark = pytest.mark.system
 
@@ -25,7 +25,7 @@ NODE = {"name": "a", "cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500, "sto
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
     """What the fixture `fleet` needs, of a cluster that has a worker."""
-    with LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("disks"), simulated=[NODE]) as plane:
+    with ForkingPlane(port=free_port(), state=tmp_path_factory.mktemp("disks"), simulated=[NODE]) as plane:
         yield SimpleNamespace(url=plane.url, key_file=plane.state / "admin.key")
 
 

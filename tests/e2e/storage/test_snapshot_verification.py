@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.client import Client, Snapshot
-from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port, wait_until
 from tests.support.api.served import Fleet, Names
 from tests.support.programs.browser import open_page
+from tests.support.programs.forking_plane import ForkingPlane
 from tests.support.rigs.chains import flip_a_bit
 
 pytestmark = pytest.mark.system
@@ -21,7 +21,7 @@ NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 8192, "disk_gb": 100}
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
     state = tmp_path_factory.mktemp("verify")
-    with LocalControlPlane(port=free_port(), state=state, simulated=[NODE], reconciler=False) as plane:
+    with ForkingPlane(port=free_port(), state=state, simulated=[NODE], reconciler=False) as plane:
         yield SimpleNamespace(url=plane.url, key_file=plane.state / "admin.key", store=plane.state / "snapshots")
 
 

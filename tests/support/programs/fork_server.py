@@ -35,6 +35,9 @@ def import_routes() -> None:
             with suppress(ModuleNotFoundError):
                 importlib.import_module(module.name)
     del sys.modules["prometheus_client"]
+    # Else each worker of each API would import these at its start.
+    for library in ("anyio._backends._asyncio", "uvloop", "wsgiref.simple_server"):
+        importlib.import_module(library)
 
 
 def serve() -> dict[str, Any]:

@@ -80,7 +80,10 @@ class ForkedDaemon:
         return self.returncode
 
     def wait(self, timeout: float = STOP_SECONDS_MAX) -> int:
-        wait_until(lambda: self.poll() is not None, seconds=timeout, what=f"the end of sf-{self.name}")
+        try:
+            wait_until(lambda: self.poll() is not None, seconds=timeout, what=f"the end of sf-{self.name}")
+        except TimeoutError:
+            raise subprocess.TimeoutExpired(f"sf-{self.name}", timeout) from None
         return self.returncode
 
     def send_signal(self, number: int) -> None:

@@ -4,6 +4,7 @@ Each process caches the settings and the networks. A change through the API reac
 at once, and that includes a change of `SCHEDULER_CACHE_TIMEOUT` itself.
 """
 
+import os
 from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +15,8 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.programs.forking_plane import ForkingPlane
+from tests.support.scale.sizes import SOAK
 
 NO_CACHE: Final = {"SCHEDULER_CACHE_TIMEOUT": "0"}
 """Each process then sees a later change of a setting or of a network as soon as its request has returned."""
@@ -21,7 +24,10 @@ NO_CACHE: Final = {"SCHEDULER_CACHE_TIMEOUT": "0"}
 
 def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> LocalControlPlane:
     """Return the control plane, which has not started yet. `options` are its other fields."""
-    plane = LocalControlPlane(port=free_port(), state=state, **options)
+    # The benchmarks and the soak tests measure the daemons, so they run the installed commands.
+    may_fork = "PYTEST_CURRENT_TEST" in os.environ and not SOAK
+    kind = ForkingPlane if may_fork else LocalControlPlane
+    plane = kind(port=free_port(), state=state, **options)
     state.mkdir(parents=True, exist_ok=True, mode=0o700)
     (state / "lock").touch()  # without it, the control plane takes the ledger for another program's file
     with closing(Database(plane.database_url or f"sqlite:///{state / 'fleet.db'}")) as db:
