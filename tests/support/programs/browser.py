@@ -184,6 +184,9 @@ class Frame:
 def open_page(url: str, folder: Path, width: int = 390) -> Iterator[Page]:
     options = ["--headless", "--disable-gpu", "--remote-debugging-pipe", f"--user-data-dir={folder}/profile"]
     options += ["--no-first-run", "--disable-dev-shm-usage"]
+    # The first window, the address bar's pop-up and the spare renderer would take most of the start.
+    unused = "WebUIOmniboxPopup,WebUIOmniboxAimPopup,PreloadTopChromeWebUI,SpareRendererForSitePerProcess"
+    options += ["--no-startup-window", "--disable-extensions", f"--disable-features={unused}"]
     # The browser can reach only the test's server.
     options += ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
     options += ["--no-proxy-server", f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {urlsplit(url).hostname}"]
