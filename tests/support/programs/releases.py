@@ -43,6 +43,7 @@ def installed(commit: str) -> Path | None:
         with tempfile.TemporaryDirectory() as folder:
             run(*git, "archive", "--prefix=fleet/", "--output", f"{folder}/fleet.tar", commit)
             run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, f"{folder}/fleet.tar")
-            run(*PIP, "install", "--no-deps", "--target", target, *Path(folder).glob("*.whl"))
+            # pip compiles in a temporary folder, and `./dev` looks for bytecode by the final path.
+            run(*PIP, "install", "--no-deps", "--no-compile", "--target", target, *Path(folder).glob("*.whl"))
 
     return cached("releases", f"{commit} {sys.version}", install)
