@@ -16,9 +16,11 @@ from pathlib import Path
 from types import FrameType
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.extended import NEAREST, names_of
 from tests.layers import LayerTimes, NotRun
 from tests.matrices import left_to_soak
 from tests.numbered import MARK, VectorCount
@@ -72,6 +74,7 @@ MEMORY_FREE_MIN = 4 * 2**30
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="leave out the tests marked slow or system")
     parser.addoption("--system", action="store_true", help="run the tests marked system instead of the others")
+    parser.addoption("--extended", action="store_true", help="run the tests of extended.toml instead of the others")
     parser.addoption("--lab", action="store_true", help="run the tests of tests/lab instead of the others")
 
 
@@ -84,14 +87,16 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     if few or config.option.lab:
         return 0
     cores = len(os.sched_getaffinity(0))
-    return min(2 * cores if config.option.system or SOAK else cores + 1, PROCESSES_MAX)
+    waits = config.option.system or config.option.extended or SOAK
+    return min(2 * cores if waits else cores + 1, PROCESSES_MAX)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.help:  # pytest has stopped parsing its options
         return
     config.pluginmanager.register(LayerTimes(), "layer-times")
-    is_default_run = not (config.option.file_or_dir or config.option.system or config.option.lab or SOAK)
+    is_other_set = config.option.system or config.option.extended or config.option.lab or SOAK
+    is_default_run = not (config.option.file_or_dir or is_other_set)
     config.pluginmanager.register(NotRun(is_default_run=is_default_run), "not-run")
     if hasattr(config, "workerinput"):
         number = int(config.workerinput["workerid"].removeprefix("gw"))
@@ -102,6 +107,8 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis parses all imported modules of fleet for constants to try. That takes seconds in each process, and
         # makes a test's examples depend on what other tests have imported. No setting turns it off.
         providers.is_local_module_file = lambda _path: False
+    # By default, structlog draws each logged exception with rich, which takes longer than most tests.
+    structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
     gc.set_threshold(20_000)  # as in the daemons
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its idle threads spin in each process that imports NumPy
     # Without bytecode every daemon that a test starts compiles its libraries again.
@@ -123,7 +130,7 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
 
 
 def _selection(config: pytest.Config) -> Selection:
-    return Selection(system=config.option.system, quick=config.option.quick, soak=SOAK)
+    return Selection(system=config.option.system, extended=config.option.extended, quick=config.option.quick, soak=SOAK)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -132,6 +139,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         for mark in marks_of_folder(item.path):
             item.add_marker(mark)
+        if not names_of(item.nodeid).isdisjoint(NEAREST):
+            item.add_marker("extended")
         if item.path.is_relative_to(LAB):
             item.add_marker(pytest.mark.timeout(LAB_TEST_SECONDS_MAX))
     deselected = {

@@ -12,7 +12,7 @@ OUTCOMES = ("passed", "failed", "skipped")
 FILES_SHOWN = 15
 OTHER_COMMANDS = (
     "Not part of this command: crashes, playbooks, the browser and most real guests (./dev test --system), "
-    "KVM (./dev test --lab), and long runs (./dev soak)."
+    "their further variants (./dev test --extended), KVM (./dev test --lab), and long runs (./dev soak)."
 )
 
 

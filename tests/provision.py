@@ -565,7 +565,7 @@ def _no_service_starts() -> Iterator[None]:
 
 if __name__ == "__main__":
     print("what the tests need:", flush=True)
-    if "--system" in sys.argv:
+    if "--system" in sys.argv or "--extended" in sys.argv:
         provide(SYSTEM_NEEDS)
         from tests.support.programs.outside_tools import provide_all  # it imports this module
 

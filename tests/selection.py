@@ -4,6 +4,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.extended import NEAREST
+
 FAULTS = Path(__file__).with_name("faults")
 MARK = re.compile(r"\bmark\.(\w+)")
 MARKS_OF_MODULE = re.compile(r"(?m)^pytestmark = .*")
@@ -16,6 +18,7 @@ def marks_of_folder(path: Path) -> set[str]:
 @dataclass(frozen=True, kw_only=True)
 class Selection:
     system: bool = False
+    extended: bool = False
     quick: bool = False
     soak: bool = False
 
@@ -27,12 +30,18 @@ class Selection:
             return False
         if named:
             return True
+        if "extended" in marks:
+            return self.extended or self.soak
         if self.system:
             return "system" in marks
+        if self.extended:
+            return False
         return self.soak or "system" not in marks
 
     def needs_file(self, path: Path) -> bool:
         """Whether a test of this file may run. It reads the text, because every process would pay for the import."""
+        if self.extended and not self.system:
+            return any(path.match(node_id.partition("::")[0]) for node_id in NEAREST)
         text = path.read_text(encoding="utf-8")
         common = marks_of_folder(path)
         for line in MARKS_OF_MODULE.findall(text):

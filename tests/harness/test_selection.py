@@ -1,4 +1,4 @@
-"""`./dev test` and `./dev test --system` divide the suite between them."""
+"""`./dev test`, `./dev test --system` and `./dev test --extended` divide the suite between them."""
 
 import subprocess
 import sys
@@ -8,7 +8,15 @@ import pytest
 
 from tests.selection import Selection
 
-MARKS = {"plain": set(), "slow": {"slow"}, "system": {"system"}, "soak": {"soak"}, "system soak": {"system", "soak"}}
+MARKS = {
+    "plain": set(),
+    "slow": {"slow"},
+    "system": {"system"},
+    "extended": {"system", "extended"},
+    "soak": {"soak"},
+    "system soak": {"system", "soak"},
+    "extended soak": {"system", "extended", "soak"},
+}
 
 
 @pytest.mark.parametrize(
@@ -16,10 +24,12 @@ MARKS = {"plain": set(), "slow": {"slow"}, "system": {"system"}, "soak": {"soak"
     [
         (Selection(), False, {"plain", "slow"}),
         (Selection(system=True), False, {"system"}),
+        (Selection(extended=True), False, {"extended"}),
+        (Selection(system=True, extended=True), False, {"system", "extended"}),
         (Selection(quick=True), False, {"plain"}),
         (Selection(soak=True), False, set(MARKS)),
-        (Selection(), True, {"plain", "slow", "system"}),
-        (Selection(system=True), True, {"plain", "slow", "system"}),
+        (Selection(), True, {"plain", "slow", "system", "extended"}),
+        (Selection(system=True), True, {"plain", "slow", "system", "extended"}),
     ],
 )
 def test_command_runs_tests_by_their_marks(selection: Selection, named: bool, expected: set[str]) -> None:
