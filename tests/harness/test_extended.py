@@ -1,4 +1,4 @@
-"""No entry of `extended.toml` is out of date, and none leaves a feature without a test in `.ci/run`."""
+"""Each entry of `extended.toml` names a test that exists, and a nearest test that `.ci/run` runs."""
 
 import subprocess
 import sys
