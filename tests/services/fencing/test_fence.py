@@ -337,6 +337,28 @@ def test_operator_fences_any_node_of_the_file_and_evacuates_nothing(site):
     site.assert_nothing_restarts()
 
 
+@pytest.mark.parametrize(
+    ("name", "returns", "state"), [("n1", True, "failed"), ("n1", False, "done"), ("n2", True, "done")]
+)
+def test_operators_fencing_is_repeated_unless_its_missing_node_has_returned(site, monkeypatch, name, returns, state):
+    site.configure(AUTO_EVACUATE="false")
+
+    def time_out_once(_level, _watch):
+        monkeypatch.setattr(fence_levels, "switch_off", switch_off)
+        if returns:
+            site.revive(storage="nfs")
+        return fence_levels.Reading(None, "the device did not answer")
+
+    switch_off = fence_levels.switch_off
+    monkeypatch.setattr(fence_levels, "switch_off", time_out_once)
+
+    fencing = site.request(name, "off")
+
+    assert fencing.state == state
+    assert site.switched() == ([f"off {name}"] if state == "done" else [])
+    assert ("the node is no longer missing" in fencing.reason) is (state == "failed")
+
+
 def test_check_only_reads_and_fails_if_a_live_node_reads_as_off(site):
     site.configure(AUTO_EVACUATE="false")
     for name in ("n1", "n3"):

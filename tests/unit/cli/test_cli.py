@@ -56,6 +56,17 @@ def test_fencing_a_live_node_with_instances_asks_first(responses, capsys, monkey
     assert (responses == []) is is_requested
 
 
+@pytest.mark.parametrize(("usual_seconds", "notes"), [(0, 1), (3600, 0)])
+def test_slow_fencing_says_once_why_it_may_take_minutes(responses, capsys, monkeypatch, usual_seconds, notes):
+    monkeypatch.setattr("fleet.cli.commands.node.FENCING_SECONDS_USUAL", usual_seconds)
+    monkeypatch.setattr("fleet.client.waiting.POLL_SECONDS", 0)
+    responses += [{"id": "f"}, {"state": "requested"}, {"state": "running"}, {"state": "failed", "reason": "silent"}]
+
+    assert run(["node", "fence", "n1", "--yes"]) == 1
+
+    assert capsys.readouterr().err.count("no result yet") == notes
+
+
 def test_empty_image_name_is_a_usage_error(responses, capsys):
     assert run(["image", "add", "", "disk.qcow2"]) == 2
     assert "the name is empty" in capsys.readouterr().err

@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+import time
 from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -53,6 +54,7 @@ BLOCK_COLUMNS: Final = ("name", "state", "addresses", "removed", "requested_at",
 NAMES_SHOWN_MAX: Final = 4
 GUESTS_SHOWN_MAX: Final = 50
 FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
+FENCING_SECONDS_USUAL: Final = 20
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
 
@@ -491,10 +493,15 @@ def _request_fencing(cli: CliContext, name: str, *, check: bool) -> Any:
     from fleet.client.waiting import poll
 
     requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
+    requested_at = time.monotonic()
+    has_explained = False
     try:
         for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
             if fencing["state"] not in {"requested", "running"}:
                 break
+            if not has_explained and time.monotonic() - requested_at >= FENCING_SECONDS_USUAL:
+                note("no result yet; a fence device that does not answer, such as an unplugged host's, takes minutes")
+                has_explained = True
     except (KeyboardInterrupt, ClientError):
         note(f"no longer waiting; the request stands, and its result will be in: fleet node events {name}")
         raise

@@ -62,6 +62,7 @@ ON_AGAIN: Final = "the node reads as on again after its fencing"
 NO_LONGER_OFF: Final = "the node no longer reads as off"
 ONLY_CEPH: Final = "the node's only fence level is `ceph`, which cuts no power; switch it off yourself"
 KEEPS_POWER: Final = "the power was not cut, because a guest outside Ceph could not restart elsewhere"
+HAS_RETURNED: Final = FenceRefusal(FenceReason.UNKNOWN, "the node is no longer missing")
 _NO_READING_HELPS: Final = frozenset({FenceReason.WORKER_ANSWERS, FenceReason.QUEUE_ERROR})
 
 _log = get_logger(__name__)
@@ -115,8 +116,21 @@ class Fencer:
             elif not self.devices[fencing.node].levels:
                 ended = _cancelled(fencing, ONLY_CEPH)
             else:
-                ended = self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX)
+                ended = self._switch_off_on_request(lease, fencing)
             leases.under_lease(self.ctx.database, lease, fencings.finish, ended)
+
+    def _switch_off_on_request(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
+        """A BMC gets its power back together with its host. A later attempt must not hit the guests that run again."""
+
+        def is_missing() -> bool:
+            return bool(outages.missing_among(self.ctx.database, [fencing.node]))
+
+        was_missing = is_missing()
+
+        def find_objection() -> FenceRefusal | None:
+            return HAS_RETURNED if was_missing and not is_missing() else None
+
+        return self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX, find_objection)
 
     def fence_missing(self, lease: LeaderLease) -> None:
         """Run the agents of at most one node, and record why the ones before it are not fenced."""
@@ -255,7 +269,7 @@ class Fencer:
         lease: LeaderLease,
         fencing: Fencing,
         levels: Sequence[Level],
-        find_objection: Callable[[], FenceRefusal | None] = lambda: None,
+        find_objection: Callable[[], FenceRefusal | None],
     ) -> Fencing:
         """Return the ended fencing. Without the lease, the agent is killed and the fencing stays running."""
         problems: list[str] = []
