@@ -9,6 +9,7 @@
 | is muted, or a maintenance's doing | not at all                                                                   |
 
 While an evacuation runs, only new critical conditions cause a message. The others wait for its result.
+While a missing node has instances, no end of `cannot_lose_host` is named: its checks leave those instances out.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -16,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from fleet.model.condition import MORE, Condition, Findings, Severity
+from fleet.model.condition import MORE, Condition, ConditionKind, Findings, Severity
 
 LASTING_SECONDS: Final = {Severity.CRITICAL: 30, Severity.WARNING: 300, Severity.INFO: 300}
 TOGETHER_SECONDS: Final = 60
@@ -126,6 +127,8 @@ def due(histories: Collection[Tracked], muted: Collection[str], evacuation: Evac
     if evacuation is Evacuation.RUNNING:
         return Digest(begun)
     ended = [tracked for tracked in audible if tracked.ended_at is not None and tracked.told is not None]
+    if any(tracked.condition.kind is ConditionKind.GUESTS_UNREACHABLE for tracked in present):
+        ended = [tracked for tracked in ended if tracked.condition.kind is not ConditionKind.CANNOT_LOSE_HOST]
     if evacuation is Evacuation.NONE and not any(_is_past(tracked.ended_at, GONE_SECONDS, now) for tracked in ended):
         ended = []
     lasting = [tracked for tracked in present if _needs_reminder(tracked, now)]

@@ -151,6 +151,14 @@ def test_instance_that_stays_down_is_critical_and_comes_first(stuck):
 
     assert message.subject == "[fleet] critical: n1 was fenced, but 1 of 2 instances did not move"
     assert "- NOT moved: shop/db. No way.\n- Now on n2: shop/web" in message.body
+    assert "Next: For the instances that did not move, start with `fleet node evacuate n1 --dry-run`." in message.body
+
+
+def test_complete_result_advises_neither_an_evacuation_nor_leftovers():
+    message = result_of(move("web", "restart"))
+
+    assert "Next: Find out what happened to n1." in message.body
+    assert "leftovers" not in message.body
 
 
 def test_lost_data_is_named():
@@ -158,6 +166,16 @@ def test_lost_data_is_named():
 
     assert "n1 was evacuated" in message.subject
     assert "- LOST DATA: shop/db. All its data." in message.body
+    assert "Once n1 is back, `fleet storage leftovers` lists the old disks" in message.body
+
+
+def test_end_of_a_risk_does_not_read_as_an_alarm():
+    risk = tracked("fencing", sentence="The fleet would not recover.")
+    risk = replace(risk, condition=replace(risk.condition, kind=ConditionKind.CANNOT_LOSE_HOST))
+
+    message = wording.compose(Digest(ended=[risk]), [], Severity.INFO)
+
+    assert message.subject == "[fleet] resolved: The warning about the loss of a host (fencing) has ended."
 
 
 def test_blocked_host_is_not_called_off():

@@ -249,6 +249,7 @@ def test_guest_on_other_shared_storage_moves_only_after_the_operators_word(site)
 
     assert (site.bmc.calls[0], fencing.action) == ("off a", "block")
     assert "these instances stay: other" in task.reason
+    assert "a local disk also needs --restore or --rebuild" in task.reason
     assert site.where(other) == ("running", "a")
     task = site.step(evacuate.start(site.ctx, evacuate.preview(site.ctx, "a"), ADMIN))
     site.reconcile()

@@ -56,6 +56,15 @@ def test_start_and_end_are_each_named_once(watch, found, delay):
     assert watch.histories == {}
 
 
+def test_risk_that_has_come_true_gets_no_all_clear_while_guests_are_down(watch):
+    local_disk = condition(ConditionKind.CANNOT_LOSE_HOST, "storage", Severity.WARNING)
+    down = condition(ConditionKind.GUESTS_UNREACHABLE, "guests", Severity.CRITICAL)
+    watch.see(local_disk, SLOW, DEAD, down, seconds=HOUR)
+
+    assert watch.see(DEAD, down, seconds=HOUR, evacuation=Evacuation.ENDED) == [(0, {"ended a"})]
+    assert watch.see(DEAD, seconds=HOUR) == [(0, {"ended storage", "ended guests"})]
+
+
 def test_short_troubles_do_not_add_up(watch):
     for _ in range(10):
         assert watch.see(DEAD, seconds=25) == []

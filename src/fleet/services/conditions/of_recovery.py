@@ -27,7 +27,10 @@ class _Words(NamedTuple):
 
 
 _BY_HAND: Final = "If it is dead, switch it off, and start with `fleet node evacuate {node} --dry-run`."
-_POWER_OFF: Final = "If it is dead, run `fleet node fence {node}`, and fleet evacuates it."
+_POWER_OFF: Final = (
+    "If it hangs, run `fleet node fence {node}`, and fleet evacuates it. If it is unplugged, "
+    "its BMC cannot answer, so start with `fleet node evacuate {node} --dry-run`."
+)
 _WAIT: Final = "fleet goes on by itself."
 REFUSALS: Final[Mapping[str, _Words]] = {
     FenceReason.NOT_IN_FILE: _Words("it has no fence device", _BY_HAND),
@@ -60,7 +63,10 @@ REFUSALS: Final[Mapping[str, _Words]] = {
     FenceReason.NEEDED_SERVER: _Words(
         "the control plane would stop without it", "Repair what `fleet status` says about database, Redis and API."
     ),
-    FenceReason.GUEST_CANNOT_RESTART: _Words("a guest that may be running could not restart elsewhere", _POWER_OFF),
+    FenceReason.GUEST_CANNOT_RESTART: _Words(
+        "a guest that may be running could not restart elsewhere",
+        f"With the fence level `ceph`, fleet still tries to restart the guests that are wholly in Ceph. {_POWER_OFF}",
+    ),
     FenceReason.NO_GUEST: _Words("it runs no guest", "Bring the host back."),
     FenceReason.WORKER_ANSWERS: _Words("its worker still answers", "Run `systemctl status sf-resources` on it."),
     FenceReason.QUEUE_ERROR: _Words("Redis fails, so fleet cannot ask its worker", "Repair Redis."),

@@ -225,6 +225,8 @@ def _subject_of_ends(ended: Sequence[Condition], cordoned_nodes: Collection[str]
         return _labelled("resolved", f"Node {first.object} is back, but still cordoned.", others)
     if first.kind is ConditionKind.NODE_MISSING and first.key != MORE:
         return _labelled("resolved", f"Node {first.object} is no longer missing.", others)
+    if first.kind is ConditionKind.CANNOT_LOSE_HOST:  # its sentence reads as an alarm, whatever the label
+        return _labelled("resolved", f"The warning about the loss of a host ({first.key}) has ended.", others)
     return _labelled("resolved", _shortened(first), others)
 
 
@@ -330,6 +332,8 @@ def _result_lines(result: Result) -> Iterator[str]:
     yield from _move_lines(unconcerned, "Left alone", lambda move: move.why or "it needed no move")
     if moved:
         yield "A moved guest has booted again, as after a power cut, unless it was stopped before."
+    if replaced:
+        yield f"Once {task.node} is back, `fleet storage leftovers` lists the old disks, with what was lost."
     if task.reason:
         yield as_sentence(task.reason)
     yield ""
@@ -337,7 +341,11 @@ def _result_lines(result: Result) -> Iterator[str]:
         yield f"Next: `fleet node events {task.node}` has the cause. With its storage, the node takes instances again."
         return
     details = f"`fleet task show {task.id}` has the details."
-    yield f"Next: Find out what happened to {task.node}. {_way_back(result)} {details}"
+    next_step = f"Find out what happened to {task.node}. {_way_back(result)} {details}"
+    if left_behind and task.state is TaskState.DONE:  # the reason of a failed evacuation has its own advice
+        dry_run = f"`fleet node evacuate {task.node} --dry-run`"
+        next_step = f"For the instances that did not move, start with {dry_run}. {next_step}"
+    yield f"Next: {next_step}"
 
 
 def _way_back(result: Result) -> str:

@@ -192,6 +192,7 @@ def _left_behind(task: Task) -> str:
     if staying:
         notes.append(f"the node is only blocked in Ceph, so these instances stay: {staying}")
         notes.append(f"once it is off, run `fleet node evacuate {task.node} --fenced`")
+        notes.append("a local disk also needs --restore or --rebuild")
     if EvacuationTaskParams.of(task.params).was_removed:
         notes.append(f"the node is listed as missing until you run `fleet node remove {task.node} --lost` again")
     return "; ".join(notes)
