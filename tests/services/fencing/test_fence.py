@@ -14,7 +14,7 @@ from fleet.ledger.nodes import fencings, node_registry, outages
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.leases import LeaseLost
-from fleet.model.errors import ApiUnavailable, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
+from fleet.model.errors import ApiUnavailable, Conflict, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
 from fleet.model.fencing import FenceAction
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
@@ -357,6 +357,13 @@ def test_operators_fencing_is_repeated_unless_its_missing_node_has_returned(site
     assert fencing.state == state
     assert site.switched() == ([f"off {name}"] if state == "done" else [])
     assert ("the node is no longer missing" in fencing.reason) is (state == "failed")
+
+
+def test_evacuation_by_hand_is_told_that_the_running_one_is_automatic(site):
+    site.turn()
+
+    with pytest.raises(Conflict, match="it is fleet's automatic recovery, so wait for its result"):
+        site.evacuate()
 
 
 def test_check_only_reads_and_fails_if_a_live_node_reads_as_off(site):

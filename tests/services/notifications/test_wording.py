@@ -165,6 +165,7 @@ def test_lost_data_is_named():
     message = result_of(move("db", "rebuild", data_lost="All its data."), action=None)
 
     assert "n1 was evacuated" in message.subject
+    assert "An evacuation by hand leaves its return to you." in message.body
     assert "- LOST DATA: shop/db. All its data." in message.body
     assert "Once n1 is back, `fleet storage leftovers` lists the old disks" in message.body
 
@@ -179,7 +180,10 @@ def test_end_of_a_risk_does_not_read_as_an_alarm():
 
 
 def test_blocked_host_is_not_called_off():
-    assert "It may still be on." in result_of(action=FenceAction.BLOCK).body
+    message = result_of(action=FenceAction.BLOCK)
+
+    assert "n1 was cut off from Ceph" in message.subject
+    assert "It may still be on." in message.body
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,13 @@ def test_slow_fencing_says_once_why_it_may_take_minutes(responses, capsys, monke
     assert capsys.readouterr().err.count("no result yet") == notes
 
 
+def test_advice_to_confirm_a_fencing_keeps_the_options(responses, capsys):
+    assert run(["node", "evacuate", "n1", "--restore", "--snapshot", "db=last night", "--wait"]) == 2
+
+    advice = " ".join(capsys.readouterr().err.split())
+    assert "fleet node evacuate n1 --fenced --restore --wait --snapshot 'db=last night'" in advice
+
+
 def test_empty_image_name_is_a_usage_error(responses, capsys):
     assert run(["image", "add", "", "disk.qcow2"]) == 2
     assert "the name is empty" in capsys.readouterr().err

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import sys
 import time
 from collections.abc import Collection
@@ -405,7 +406,7 @@ def undrain(cli: CliContext, name: Name) -> None:
 def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait = False, yes: Yes = False) -> None:
     """Restart a dead node's instances from shared storage. Others stay lost, unless restored or rebuilt."""
     if not (options.fenced or options.dry_run):
-        remedy = f"power it off, then confirm that: fleet node evacuate {name} --fenced"
+        remedy = f"power it off, then confirm that: {_fenced_command(name, options, wait=wait)}"
         raise Misused(f"if node {name} is still on, its guests could run twice", remedy)
     body = without_none(
         fenced=options.fenced, rebuild=options.rebuild, dry_run=options.dry_run, deadline_seconds=options.deadline
@@ -427,6 +428,16 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     stays_lost = any(move.get("action") == "lost" or move["state"] in {"waiting", "failed"} for move in task["moves"])
     if options.exit_code and stays_lost:
         raise Exit(REFUSED)
+
+
+def _fenced_command(name: str, options: EvacuateOptions, *, wait: bool) -> str:
+    """The advice is copied as it is, so it keeps the options that decide which guests come back."""
+    words = ["fleet", "node", "evacuate", name, "--fenced"]
+    flags = {"--restore": options.restore, "--rebuild": options.rebuild, "--wait": wait}
+    words += [flag for flag, is_given in flags.items() if is_given]
+    for pair in options.snapshot or ():
+        words += ["--snapshot", pair]
+    return shlex.join(words)
 
 
 def _instance_on(cli: CliContext, node: str, reference: str, question: str | None) -> str:

@@ -299,9 +299,14 @@ def _severity_of(result: Result) -> Severity:
 def _headline(result: Result) -> str:
     moved, left_behind, _ = _outcome_of(result)
     total = len(moved) + len(left_behind)
-    event = f"{result.task.node} was {'evacuated' if result.fencing is None else 'fenced'}"
     if result.task.is_of_broken_host:
         event = f"{result.task.node} lost a storage"
+    elif result.fencing is None:
+        event = f"{result.task.node} was evacuated"
+    elif result.fencing.action is FenceAction.BLOCK:  # "fenced" would invite `--fenced` for a host that may be on
+        event = f"{result.task.node} was cut off from Ceph"
+    else:
+        event = f"{result.task.node} was fenced"
     if not total:
         return f"{event}, and had no instance to move"
     if left_behind:
@@ -351,7 +356,9 @@ def _result_lines(result: Result) -> Iterator[str]:
 def _way_back(result: Result) -> str:
     uncordon = f"`fleet node uncordon {result.task.node}`"
     returning = result.returning
-    if returning is None or result.fencing is None:
+    if result.fencing is None:
+        return f"An evacuation by hand leaves its return to you. Once it runs, {uncordon} lets it take instances."
+    if returning is None:
         return f"fleet does not switch it on again. Once it runs, {uncordon} lets it take instances."
     has_cut_power = result.fencing.action is FenceAction.OFF and result.fencing.power_before is Power.ON
     if returning.node_state is not NodeState.MISSING:

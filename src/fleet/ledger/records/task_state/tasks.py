@@ -144,7 +144,10 @@ def insert(conn: Connection, task: Task, deadline_seconds: int) -> Task:
 def require_none_running(source: Source, kind: TaskKind, node: str = "") -> None:
     if other := running(source, kind, node):
         where = f" for node {node}" if node else ""
-        raise Conflict(f"{kind} task {other.id} is already running{where}; wait for it or cancel it", task=other.id)
+        remedy = "wait for it or cancel it"
+        if other.is_recovery:
+            remedy = "it is fleet's automatic recovery, so wait for its result, or cancel it if it is stuck"
+        raise Conflict(f"{kind} task {other.id} is already running{where}; {remedy}", task=other.id)
 
 
 def change(batch: Batch, wanted: TaskChange) -> None:
