@@ -34,7 +34,7 @@ SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 FOURTH = Release("0.3.0", "63217bf3", "r0022", has_node_tokens=True)
 FIFTH = Release("0.4.0", "2c87721d", "r0027", has_node_tokens=True)
-SIXTH = Release("0.5.0", "d70e3acf", "r0035", has_node_tokens=True)
+SIXTH = Release("0.5.0", "33e51a1e", "r0035", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
