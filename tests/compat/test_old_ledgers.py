@@ -465,7 +465,7 @@ def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
         for revision in (*later_data, "head"):
             tables = set(inspect(db.engine).get_table_names()) - {"alembic_version"}
             before = {table: rows(db, f"SELECT * FROM {table}") for table in tables}
-            run_alembic(db, "upgrade", revision)
+            run_alembic(db, revision)
             for table, old in before.items():
                 assert not list(differences(old, rows(db, f"SELECT * FROM {table}"), table))
             with db.engine.begin() as conn:

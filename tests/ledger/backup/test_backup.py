@@ -13,6 +13,7 @@ from fleet.ledger.backup import archive, dump, history, loading
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
+from fleet.ledger.db.schema import metadata
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import FleetError
 from fleet.services.audit import backups
@@ -125,7 +126,10 @@ def test_a_dump_from_a_clock_that_was_ahead_shows(ledger):
 
 
 def test_only_a_sound_archive_of_a_known_format_is_loaded(ledger, tmp_path):
-    migrate.run_alembic(ledger, "downgrade", "r0021")
+    metadata.drop_all(ledger.engine)
+    execute(ledger, "DROP TABLE alembic_version")
+    migrate.run_alembic(ledger, "r0021")
+    execute(ledger, "INSERT INTO namespaces (name, created_at) VALUES ('system', 1)")
     good = take(ledger, tmp_path, 1)
     migrate.migrate(ledger)
     namespaces.ensure(ledger, "later")

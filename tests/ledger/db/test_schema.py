@@ -72,7 +72,7 @@ def test_migrating_twice_is_no_op(ledger_url: str) -> None:
 
 def test_migration_gives_old_charges_zero_growth(ledger_url: str) -> None:
     db = Database(ledger_url)
-    migrate.run_alembic(db, "upgrade", "r0001")
+    migrate.run_alembic(db, "r0001")
     assert "grown_at" not in reflected(db)["charges"]["columns"]
     with db.engine.connect() as conn:
         conn.exec_driver_sql(
@@ -84,8 +84,6 @@ def test_migration_gives_old_charges_zero_growth(ledger_url: str) -> None:
 
     (charge,) = charges.of_instance(db, "i")
     assert (charge.amounts, charge.grown, charge.grown_at_us) == (Amounts(2, 64, 8, 1), Amounts(), None)
-    migrate.run_alembic(db, "downgrade", "r0001")
-    assert "grown_at" not in reflected(db)["charges"]["columns"]
     db.close()
 
 
@@ -95,15 +93,11 @@ def test_charges_of_an_earlier_release_keep_their_gpus_and_hold_nothing_else(led
             placed_at)
         VALUES (:uuid, 'primary', 1, 'n', 2, 64, 8, 1, 2, 5)"""
     db = Database(ledger_url)
-    migrate.run_alembic(db, "upgrade", "r0018")
-    earlier = reflected(db)
+    migrate.run_alembic(db, "r0018")
     execute(db, insert, uuid="before")
     migrate.migrate(db)
-    execute(db, insert, uuid="after")
 
-    assert [(charge.gpus.count, charge.holdings) for charge in charges.everything(db)] == [(2, ())] * 2
-    migrate.run_alembic(db, "downgrade", "r0018")
-    assert reflected(db) == earlier
+    assert [(charge.gpus.count, charge.holdings) for charge in charges.everything(db)] == [(2, ())]
     db.close()
 
 
@@ -140,7 +134,7 @@ def test_two_concurrent_migrations_both_succeed(ledger_url: str) -> None:
 
 def test_migration_makes_existing_labels_searchable(ledger_url: str) -> None:
     db = Database(ledger_url)
-    migrate.run_alembic(db, "upgrade", "r0003")
+    migrate.run_alembic(db, "r0003")
     with db.engine.connect() as conn:
         conn.exec_driver_sql(
             "INSERT INTO nodes (id, name, labels, registered_at, updated_at) VALUES"
@@ -158,7 +152,7 @@ def test_migration_makes_existing_labels_searchable(ledger_url: str) -> None:
 def test_migration_backfills_event_actors(ledger_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(r0009_done_by, "STRETCH", 2)
     db = Database(ledger_url)
-    migrate.run_alembic(db, "upgrade", "r0008")
+    migrate.run_alembic(db, "r0008")
     payloads = [
         '{"by":"ci/one"}',
         "{}",
@@ -188,7 +182,7 @@ def test_migration_backfills_event_actors(ledger_url: str, monkeypatch: pytest.M
 
 def test_interrupted_backfill_is_repeated(ledger_url: str) -> None:
     db = Database(ledger_url)
-    migrate.run_alembic(db, "upgrade", "r0008")
+    migrate.run_alembic(db, "r0008")
     with db.engine.connect() as conn:
         conn.exec_driver_sql("ALTER TABLE events ADD COLUMN done_by VARCHAR(255)")
         conn.commit()
@@ -203,7 +197,7 @@ def test_migration_has_longer_read_timeout(mariadb: MariaDBServer, monkeypatch: 
     monkeypatch.setattr(database_servers, "ANSWER_TIMEOUT_SECONDS", 1)
     with fresh_database(mariadb) as url:
         db = Database(url)
-        migrate.run_alembic(db, "upgrade", "r0006")
+        migrate.run_alembic(db, "r0006")
         held, free = threading.Event(), threading.Event()
 
         def hold(other: Database) -> None:

@@ -22,7 +22,7 @@ def ddl_of_released_revisions(db: Database) -> list[str]:
 
     for revision in RELEASED:
         lines.append(f"-- {revision}")
-        migrate.run_alembic(db, "upgrade", revision)
+        migrate.run_alembic(db, revision)
         # Alembic creates a table's indexes in no fixed order.
         lines += [line.rstrip().expandtabs(4) for statement in sorted(statements) for line in statement.splitlines()]
         statements.clear()

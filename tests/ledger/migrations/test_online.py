@@ -25,7 +25,7 @@ class Interrupted(Exception):
 @pytest.fixture
 def db(mariadb_url: str) -> Iterator[Database]:
     with closing(Database(mariadb_url)) as database:
-        migrate.run_alembic(database, "upgrade", "r0009")
+        migrate.run_alembic(database, "r0009")
         yield database
 
 

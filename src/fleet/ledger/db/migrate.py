@@ -38,16 +38,16 @@ def migrate(db: Database) -> None:
     """Bring the schema up to date. Safe to repeat, and to run in several processes at once."""
     with migration_lock(db) as require_lock:
         if (current(db) or "") < head():  # after a rollback, the schema is newer than the code
-            run_alembic(db, "upgrade", "head", require_lock)
+            run_alembic(db, "head", require_lock)
         db.unit(CLUSTER_ROW.run)
 
 
-def run_alembic(db: Database, direction: str, revision: str, require_lock: LockCheck = lambda: None) -> None:
+def run_alembic(db: Database, revision: str, require_lock: LockCheck = lambda: None) -> None:
     from alembic import command, config  # noqa: PLC0415
 
     settings = config.Config(attributes={"database": db, "require_lock": require_lock})
     settings.set_main_option("script_location", str(MIGRATIONS))
-    getattr(command, direction)(settings, revision)
+    command.upgrade(settings, revision)
 
 
 def current(db: Database) -> str | None:

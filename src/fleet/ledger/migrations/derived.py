@@ -31,19 +31,6 @@ def add(number: int) -> None:
                 index.create(op.get_bind(), checkfirst=True)
 
 
-def drop(number: int) -> None:
-    for table in metadata.tables.values():
-        if _since(table) == number:
-            op.drop_table(table.name)
-            continue
-        for index in table.indexes:
-            if _since(index, table, *index.columns) == number:
-                index.drop(op.get_bind())
-        for column in table.columns:
-            if _since(column, table) == number:
-                op.drop_column(table.name, column.name)
-
-
 def _bare_copy(column: Column[Any]) -> Column[Any]:
     """Leave out its table, its index and its unique constraint. `add` creates the last two with their names."""
     generated = [] if column.computed is None else [Computed(column.computed.sqltext, column.computed.persisted)]

@@ -8,7 +8,3 @@ down_revision = "r0001"
 
 def upgrade() -> None:
     derived.add(2)
-
-
-def downgrade() -> None:
-    derived.drop(2)

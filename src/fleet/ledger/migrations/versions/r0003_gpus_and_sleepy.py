@@ -8,7 +8,3 @@ down_revision = "r0002"
 
 def upgrade() -> None:
     derived.add(3)
-
-
-def downgrade() -> None:
-    derived.drop(3)

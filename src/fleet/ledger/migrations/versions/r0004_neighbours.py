@@ -17,8 +17,3 @@ def upgrade() -> None:
     for node_id, labels in op.get_bind().exec_driver_sql("SELECT id, labels FROM nodes").all():
         for label, value in json.loads(labels or "{}").items():
             op.execute(metadata.tables["node_labels"].insert().values(node_id=node_id, label=label, value=value))
-
-
-def downgrade() -> None:
-    op.create_index("ix_charges_namespace", "charges", ["namespace"])
-    derived.drop(4)

@@ -8,7 +8,3 @@ down_revision = "r0004"
 
 def upgrade() -> None:
     derived.add(5)
-
-
-def downgrade() -> None:
-    derived.drop(5)

@@ -8,7 +8,3 @@ down_revision = "r0005"
 
 def upgrade() -> None:
     derived.add(6)
-
-
-def downgrade() -> None:
-    derived.drop(6)

@@ -8,7 +8,3 @@ down_revision = "r0006"
 
 def upgrade() -> None:
     derived.add(7)
-
-
-def downgrade() -> None:
-    derived.drop(7)

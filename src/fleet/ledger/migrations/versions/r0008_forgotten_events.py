@@ -8,7 +8,3 @@ down_revision = "r0007"
 
 def upgrade() -> None:
     derived.add(8)
-
-
-def downgrade() -> None:
-    derived.drop(8)

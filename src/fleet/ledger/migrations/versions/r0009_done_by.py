@@ -32,8 +32,3 @@ def _fill(conn: Connection) -> None:
         if not is_sqlite:
             # MariaDB has committed the ALTER TABLE already, and short transactions keep the table usable.
             conn.execute(text("COMMIT"))
-
-
-def downgrade() -> None:
-    op.drop_index("ix_events_done_by_id", "events")
-    op.drop_column("events", "done_by")

@@ -48,14 +48,3 @@ def upgrade() -> None:
     op.add_column("nodes", Column("create_failures", Integer, nullable=False, server_default="0"))
     op.add_column("nodes", Column("ranks_last_until", BigInteger, nullable=True))
     op.create_index("ix_nodes_ranks_last_until", "nodes", ["ranks_last_until"])
-
-
-def downgrade() -> None:
-    op.drop_index("ix_nodes_ranks_last_until", "nodes")
-    op.drop_column("nodes", "ranks_last_until")
-    op.drop_column("nodes", "create_failures")
-    op.drop_column("operations", "progress")
-    op.drop_index("ix_instances_image_id", "instances")
-    for table, name, _ in reversed(COLUMNS):
-        op.drop_column(table, name)
-    op.drop_table("images")

@@ -24,13 +24,3 @@ def upgrade() -> None:
     )
     op.add_column("scheduler_node_capacity", Column("storage", String(63), nullable=False, server_default=""))
     op.create_index("ix_scheduler_node_capacity_storage", "scheduler_node_capacity", ["storage"])
-
-
-def downgrade() -> None:
-    op.execute("UPDATE instances SET state = 'error' WHERE state = 'lost'")
-    op.drop_column("instances", "origin")
-    op.drop_column("nodes", "domain_differences")
-    op.drop_column("nodes", "consecutive_failures")
-    op.drop_index("ix_scheduler_node_capacity_storage", "scheduler_node_capacity")
-    op.drop_column("scheduler_node_capacity", "storage")
-    op.drop_table("storages")

@@ -87,19 +87,3 @@ def _add_waiting() -> None:
         sa.Column("deadline_at", sa.BigInteger, nullable=False),
         **TABLE_OPTIONS,
     )
-
-
-def downgrade() -> None:
-    op.drop_table("node_spawns")
-    op.execute("UPDATE instances SET state = 'error', error = wait_reason WHERE state = 'creating' AND node_id IS NULL")
-    op.drop_column("instances", "wait_reason")
-    op.drop_column("instances", "wait_deadline_at")
-    op.drop_column("instances", "sleeping")
-    op.drop_table("node_load")
-    op.drop_column("operations", "deadline_at")
-    op.drop_column("operations", "cancel_requested_at")
-    op.drop_column("operations", "params")
-    op.drop_column("instances", "next_size")
-    op.drop_column("instances", "lost_from")
-    op.drop_table("task_moves")
-    op.drop_table("tasks")

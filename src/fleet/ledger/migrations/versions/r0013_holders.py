@@ -1,4 +1,4 @@
-"""A reserved charge names its operation. Earlier releases ignore the new columns and leave them empty."""
+"""A reserved charge names its operation."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Column
@@ -13,9 +13,3 @@ def upgrade() -> None:
     op.add_column("charges", Column("operation_uuid", Uuid, nullable=True))
     op.add_column("operations", Column("failed_lease", BigInteger, nullable=True))
     op.create_index("ix_instances_namespace_state", "instances", ["namespace", "state"])
-
-
-def downgrade() -> None:
-    op.drop_index("ix_instances_namespace_state", "instances")
-    op.drop_column("operations", "failed_lease")
-    op.drop_column("charges", "operation_uuid")

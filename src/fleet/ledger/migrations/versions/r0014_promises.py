@@ -1,4 +1,4 @@
-"""Placement promises. Earlier releases ignore the new tables and columns, and leave the columns at their defaults."""
+"""Placement promises."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, String, Text, UniqueConstraint
@@ -67,21 +67,3 @@ def upgrade() -> None:
     op.create_index("ix_fencings_state", "fencings", ["state"])
     op.create_index("ix_fencings_node_created_at", "fencings", ["node", "created_at"])
     op.add_column("decisions", Column("mix", Blob, nullable=True))
-
-
-def downgrade() -> None:
-    op.drop_column("decisions", "mix")
-    op.drop_table("fencings")
-    op.drop_column("nodes", "fence_refusals")
-    op.drop_column("nodes", "stopped_at")
-    op.create_index("ix_instances_namespace_state", "instances", ["namespace", "state"])
-    op.drop_index("ix_instances_namespace_state_watches_listed", "instances")
-    op.drop_column("instances", "watches_listed")
-    op.drop_table("rule_watches")
-    op.drop_column("cluster_capacity", "last_tight_growth")
-    op.drop_column("cluster_capacity", "growths")
-    op.drop_index("ix_instances_namespace_name", "instances")
-    op.drop_column("instances", "user_data_sha256")
-    op.drop_column("instances", "protected")
-    op.drop_column("instances", "revision")
-    op.drop_table("backtests")

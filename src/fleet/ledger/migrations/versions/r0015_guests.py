@@ -1,4 +1,4 @@
-"""Guests that people can keep. Earlier releases ignore the new tables and leave the new columns at their defaults."""
+"""Guests that people can keep."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Boolean, Column, Integer, String
@@ -78,21 +78,6 @@ def upgrade() -> None:
     op.add_column("images", Column("firmware", String(8), nullable=False, server_default="bios"))
 
 
-def downgrade() -> None:
-    op.drop_column("instances", "addresses_listed")
-    op.drop_table("instance_addresses")
-    op.drop_table("snapshot_hosts")
-    op.drop_table("snapshot_schedules")
-    op.drop_table("disk_snapshots")
-    _drop_halts()
-    op.drop_column("images", "firmware")
-
-
 def _add_halts() -> None:
     op.add_column("instances", Column("pause_reason", String(16), nullable=True))
     op.add_column("instances", Column("panicked", Boolean, nullable=False, server_default="0"))
-
-
-def _drop_halts() -> None:
-    op.drop_column("instances", "panicked")
-    op.drop_column("instances", "pause_reason")

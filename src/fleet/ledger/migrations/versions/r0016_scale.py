@@ -1,4 +1,4 @@
-"""Large fleets. Earlier releases ignore the new indexes and tables, and leave the new columns at their defaults."""
+"""Large fleets."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column, String
@@ -34,21 +34,10 @@ def upgrade() -> None:
     _create_summaries()
 
 
-def downgrade() -> None:
-    op.drop_table("summaries")
-    _drop_list_indexes()
-
-
 def _add_list_indexes() -> None:
     for table, *columns in LIST_INDEXES:
         op.create_index("_".join(("ix", table, *columns)), table, columns)
     op.create_index("ix_instance_tags_tag_value", "instance_tags", ["tag", "value"], mysql_length={"value": 128})
-
-
-def _drop_list_indexes() -> None:
-    op.drop_index("ix_instance_tags_tag_value", "instance_tags")
-    for table, *columns in LIST_INDEXES:
-        op.drop_index("_".join(("ix", table, *columns)), table)
 
 
 def _create_summaries() -> None:

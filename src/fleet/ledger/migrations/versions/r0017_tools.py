@@ -1,4 +1,4 @@
-"""Work with other tools. Earlier releases ignore the new tables, and leave the new columns at their defaults."""
+"""Work with other tools."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column, String
@@ -12,11 +12,6 @@ down_revision = "r0016"
 def upgrade() -> None:
     _create_read_only_keys()
     op.add_column("instances", Column("shakenfist_request", JSON, nullable=True))
-
-
-def downgrade() -> None:
-    op.drop_column("instances", "shakenfist_request")
-    op.drop_table("read_only_keys")
 
 
 def _create_read_only_keys() -> None:

@@ -1,4 +1,4 @@
-"""Work on real hosts. Earlier releases leave the new columns at their defaults, which mean "unknown"."""
+"""Work on real hosts."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Column
@@ -15,13 +15,3 @@ def upgrade() -> None:
     op.add_column("snapshot_hosts", Column("free_bytes", BigInteger, nullable=True))
     op.add_column("snapshot_schedules", Column("needed_bytes", BigInteger, nullable=False, server_default="0"))
     op.add_column("snapshot_schedules", Column("needed_at", BigInteger, nullable=False, server_default="0"))
-
-
-def downgrade() -> None:
-    op.drop_column("snapshot_schedules", "needed_at")
-    op.drop_column("snapshot_schedules", "needed_bytes")
-    op.drop_column("snapshot_hosts", "free_bytes")
-    op.drop_index("ix_disk_snapshots_instance_name", "disk_snapshots")
-    op.drop_column("disk_snapshots", "descent")
-    op.drop_column("instances", "descent_at")
-    op.drop_column("instances", "descent")

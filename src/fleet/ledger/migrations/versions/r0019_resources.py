@@ -1,4 +1,4 @@
-"""Limited resources and their quotas. Earlier releases ignore the new table, and leave the new columns NULL."""
+"""Limited resources and their quotas."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, String
@@ -27,9 +27,3 @@ def upgrade() -> None:
     op.create_index("ix_node_resources_updated_at", "node_resources", ["updated_at"])
     op.add_column("charges", Column("holdings", JSON, nullable=True))
     op.add_column("namespace_claims", Column("limit_resources", JSON, nullable=True))
-
-
-def downgrade() -> None:
-    op.drop_column("namespace_claims", "limit_resources")
-    op.drop_column("charges", "holdings")
-    op.drop_table("node_resources")

@@ -1,4 +1,4 @@
-"""Data disks and storage pools. Earlier releases leave the new columns NULL."""
+"""Data disks and storage pools."""
 
 from alembic import op
 from sqlalchemy import JSON, Column
@@ -12,9 +12,3 @@ COLUMNS = (("instances", "unconfirmed_disks"), ("disk_snapshots", "data_disks"))
 def upgrade() -> None:
     for table, name in COLUMNS:
         op.add_column(table, Column(name, JSON, nullable=True))
-
-
-def downgrade() -> None:
-    op.execute("DELETE FROM node_resources WHERE declared_by = 'pools'")
-    for table, name in COLUMNS:
-        op.drop_column(table, name)

@@ -1,4 +1,4 @@
-"""The load of guests, maintenances, fencing attempts and backups. Earlier releases ignore all of it."""
+"""The load of guests, maintenances, fencing attempts and backups."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, LargeBinary, String, Text
@@ -37,13 +37,3 @@ def upgrade() -> None:
         Column("released", Boolean, nullable=False, server_default="0"),
         **TABLE_OPTIONS,
     )
-
-
-def downgrade() -> None:
-    op.execute("DELETE FROM tasks WHERE kind = 'drain' AND node = ''")
-    op.drop_table("maintenance_guests")
-    op.drop_table("maintenance_nodes")
-    op.drop_column("fencings", "outage_at")
-    op.drop_column("nodes", "heard_at")
-    op.drop_column("node_metrics", "guest_loads_at")
-    op.drop_column("node_metrics", "guest_loads")

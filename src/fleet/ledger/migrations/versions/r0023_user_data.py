@@ -1,4 +1,4 @@
-"""Safeguards for the data of users. Earlier releases leave the new columns NULL."""
+"""Safeguards for the data of users."""
 
 from alembic import op
 from sqlalchemy import JSON, Column
@@ -12,8 +12,3 @@ COLUMNS = (("instances", "disk_ids", JSON),)
 def upgrade() -> None:
     for table, name, kind in COLUMNS:
         op.add_column(table, Column(name, kind, nullable=True))
-
-
-def downgrade() -> None:
-    for table, name, _ in COLUMNS:
-        op.drop_column(table, name)

@@ -1,4 +1,4 @@
-"""What an operation waits for, and the move of a disk. Earlier releases leave the new columns NULL."""
+"""What an operation waits for, and the move of a disk."""
 
 from alembic import op
 from sqlalchemy import JSON, Column, String
@@ -12,8 +12,3 @@ COLUMNS = (("operations", "waits_for", String(16)), ("instances", "disk_move", J
 def upgrade() -> None:
     for table, name, kind in COLUMNS:
         op.add_column(table, Column(name, kind, nullable=True))
-
-
-def downgrade() -> None:
-    for table, name, _ in COLUMNS:
-        op.drop_column(table, name)

@@ -1,4 +1,4 @@
-"""The nodes' addresses towards Ceph, their blocks, and their pools there. Earlier releases ignore the tables."""
+"""The nodes' addresses towards Ceph, their blocks, and their pools there."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, String, Text
@@ -36,8 +36,3 @@ def upgrade() -> None:
         Column("has_declared_total", Boolean, nullable=False, server_default="0"),
         **TABLE_OPTIONS,
     )
-
-
-def downgrade() -> None:
-    op.drop_table("pool_identities")
-    op.drop_table("node_blocks")

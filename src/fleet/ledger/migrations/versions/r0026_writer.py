@@ -1,4 +1,4 @@
-"""The writer among the members of a Galera cluster, and fleet's own cordons. Earlier releases ignore both."""
+"""The writer among the members of a Galera cluster, and fleet's own cordons."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Boolean, Column, Integer, String
@@ -22,8 +22,3 @@ def upgrade() -> None:
         **TABLE_OPTIONS,
     )
     op.add_column("nodes", Column("auto_cordoned", Boolean, nullable=False, server_default="0"))
-
-
-def downgrade() -> None:
-    op.drop_column("nodes", "auto_cordoned")
-    op.drop_table("writer_slots")

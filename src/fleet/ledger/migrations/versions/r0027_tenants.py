@@ -1,4 +1,4 @@
-"""What tenants may use: quotas, networks and ceilings. Earlier releases ignore all of it."""
+"""What tenants may use: quotas, networks and ceilings."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, String
@@ -48,15 +48,3 @@ def upgrade() -> None:
         **TABLE_OPTIONS,
     )
     op.add_column("charges", Column("spare_disk_gb", BigInteger, nullable=False, server_default="0"))
-
-
-def downgrade() -> None:
-    op.drop_index("ix_nodes_awaits_rebuild", "nodes")
-    op.drop_column("nodes", "awaits_rebuild")
-    op.drop_table("networks")
-    op.drop_column("charges", "spare_disk_gb")
-    op.drop_table("namespace_quotas")
-    op.drop_column("namespaces", "ceilings")
-    op.drop_index("ix_instance_addresses_instance_uuid", "instance_addresses")
-    op.drop_table("group_turns")
-    op.drop_column("instances", "rescue")

@@ -1,4 +1,4 @@
-"""The cursor of a network's second range. Earlier releases ignore it."""
+"""The cursor of a network's second range."""
 
 from alembic import op
 from sqlalchemy import Column, String
@@ -9,7 +9,3 @@ down_revision = "r0027"
 
 def upgrade() -> None:
     op.add_column("networks", Column("second_last_address", String(39)))
-
-
-def downgrade() -> None:
-    op.drop_column("networks", "second_last_address")

@@ -1,4 +1,4 @@
-"""The clock of a disk's history, and what has left a node since its sample. Earlier releases ignore both."""
+"""The clock of a disk's history, and what has left a node since its sample."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Column
@@ -14,9 +14,3 @@ def upgrade() -> None:
     for name in _DEPARTED:
         column = Column(f"departed_{name}", BigInteger, nullable=False, server_default="0")
         op.add_column("scheduler_node_capacity", column)
-
-
-def downgrade() -> None:
-    for name in reversed(_DEPARTED):
-        op.drop_column("scheduler_node_capacity", f"departed_{name}")
-    op.drop_column("instances", "history_at")

@@ -1,4 +1,4 @@
-"""The addresses that further instances have, or rely on. Earlier releases ignore them."""
+"""The addresses that further instances have, or rely on."""
 
 from alembic import op
 from sqlalchemy import Column, String
@@ -25,7 +25,3 @@ def upgrade() -> None:
         UPDATE instances SET addresses_listed = 'no' WHERE addresses_listed = 'yes' AND state <> 'deleted'
             AND COALESCE(JSON_EXTRACT(request, '$.fixed_addresses'), JSON_EXTRACT(request, '$.interfaces')) IS NOT NULL
     """)
-
-
-def downgrade() -> None:
-    op.drop_table("shared_addresses")

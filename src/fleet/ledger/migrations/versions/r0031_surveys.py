@@ -1,4 +1,4 @@
-"""What a restored ledger must ask the nodes, and the last sample of a removed node. Earlier releases ignore both."""
+"""What a restored ledger must ask the nodes, and the last sample of a removed node."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, String
@@ -15,13 +15,3 @@ def upgrade() -> None:
     op.add_column("nodes", Column("last_sample_at", BigInteger))
     op.add_column("instances", Column("unconfirmed", Boolean, nullable=False, server_default="0"))
     op.create_index("ix_instances_unconfirmed", "instances", ["unconfirmed"])
-
-
-def downgrade() -> None:
-    op.drop_index("ix_instances_unconfirmed", "instances")
-    op.drop_column("instances", "unconfirmed")
-    op.drop_column("nodes", "last_sample_at")
-    op.drop_column("nodes", "last_sample")
-    op.drop_column("nodes", "rival_domains")
-    op.drop_index("ix_nodes_survey", "nodes")
-    op.drop_column("nodes", "survey")

@@ -1,4 +1,4 @@
-"""Conditions, their mutes, and the messages about them. Earlier releases ignore the tables."""
+"""Conditions, their mutes, and the messages about them."""
 
 from alembic import op
 from sqlalchemy import JSON, BigInteger, Boolean, Column, Integer, String, Text
@@ -52,10 +52,3 @@ def upgrade() -> None:
         Column("results", JSON, nullable=True),
         **TABLE_OPTIONS,
     )
-
-
-def downgrade() -> None:
-    op.drop_table("notification_tests")
-    op.drop_table("notifications")
-    op.drop_table("condition_mutes")
-    op.drop_table("conditions")

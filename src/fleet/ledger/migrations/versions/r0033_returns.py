@@ -1,4 +1,4 @@
-"""The automatic return of a fenced node, and more facts of an outage. Earlier releases ignore the columns."""
+"""The automatic return of a fenced node, and more facts of an outage."""
 
 from alembic import op
 from sqlalchemy import BigInteger, Boolean, Column, String
@@ -17,15 +17,3 @@ def upgrade() -> None:
     op.add_column("nodes", Column("failed_at", BigInteger))
     op.add_column("nodes", Column("has_failed_twice", Boolean, nullable=False, server_default="0"))
     op.add_column("fencings", Column("power_before", String(8)))
-
-
-def downgrade() -> None:
-    op.drop_column("fencings", "power_before")
-    op.drop_column("nodes", "has_failed_twice")
-    op.drop_column("nodes", "failed_at")
-    op.drop_column("nodes", "healthy_since")
-    op.drop_index("ix_nodes_return_state", "nodes")
-    op.drop_column("nodes", "return_state")
-    op.drop_column("nodes", "fence_refusal_outage_at")
-    op.drop_column("nodes", "fence_refusal")
-    op.drop_column("nodes", "shutdown_at")

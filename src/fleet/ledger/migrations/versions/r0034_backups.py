@@ -1,4 +1,4 @@
-"""Chains of snapshots and their verification. Earlier releases ignore the tables and columns."""
+"""Chains of snapshots and their verification."""
 
 from alembic import op
 from sqlalchemy import DDL, JSON, BigInteger, Column, Integer, String
@@ -15,22 +15,10 @@ def upgrade() -> None:
     _add_recreates()
 
 
-def downgrade() -> None:
-    _drop_recreates()
-    _drop_policies()
-    _drop_chains()
-
-
 def _add_recreates() -> None:
     op.add_column("disk_snapshots", Column("guest_settings", JSON))
     op.add_column("instances", Column("identity_uuid", String(36)))
     op.create_index("ix_instances_identity_uuid", "instances", ["identity_uuid"])
-
-
-def _drop_recreates() -> None:
-    op.drop_index("ix_instances_identity_uuid", "instances")
-    op.drop_column("instances", "identity_uuid")
-    op.drop_column("disk_snapshots", "guest_settings")
 
 
 def _add_chains() -> None:
@@ -78,19 +66,6 @@ def _add_chains() -> None:
     )
 
 
-def _drop_chains() -> None:
-    op.drop_table("job_leases")
-    op.drop_table("snapshot_checks")
-    op.drop_table("snapshot_holds")
-    op.drop_column("snapshot_hosts", "knows_chains_at")
-    op.drop_index("ix_disk_snapshots_verify_requested_at", "disk_snapshots")
-    op.drop_index("ix_disk_snapshots_pinned", "disk_snapshots")
-    if op.get_context().dialect.name != "sqlite":
-        op.drop_constraint(op.f("ck_disk_snapshots_pinned"), "disk_snapshots", type_="check")
-    for name in ("verify_requested_at", "verified_at", "pinned", "kept_bytes", "kept_disks", "sums_bytes", "links"):
-        op.drop_column("disk_snapshots", name)
-
-
 def _add_policies() -> None:
     op.create_table(
         "snapshot_policies",
@@ -108,12 +83,3 @@ def _add_policies() -> None:
     op.add_column("snapshot_schedules", Column("opens_at", BigInteger))
     op.create_index("ix_snapshot_schedules_policy", "snapshot_schedules", ["policy"])
     op.create_index("ix_snapshot_schedules_due_at", "snapshot_schedules", ["due_at"])
-
-
-def _drop_policies() -> None:
-    op.execute("DELETE FROM snapshot_schedules WHERE policy IS NOT NULL")
-    op.drop_index("ix_snapshot_schedules_due_at", "snapshot_schedules")
-    op.drop_index("ix_snapshot_schedules_policy", "snapshot_schedules")
-    for name in ("opens_at", "saved_at", "covered_at", "policy_window", "policy"):
-        op.drop_column("snapshot_schedules", name)
-    op.drop_table("snapshot_policies")

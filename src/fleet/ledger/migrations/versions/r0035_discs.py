@@ -1,4 +1,4 @@
-"""ISO images, and the discs in the drives of instances. Earlier releases ignore the table and the column."""
+"""ISO images, and the discs in the drives of instances."""
 
 from alembic import op
 from sqlalchemy import Boolean, Column, Integer, String
@@ -20,8 +20,3 @@ def upgrade() -> None:
         **TABLE_OPTIONS,
     )
     op.create_index("ix_instance_discs_image_id", "instance_discs", ["image_id"])
-
-
-def downgrade() -> None:
-    op.drop_table("instance_discs")
-    op.drop_column("images", "is_iso")
