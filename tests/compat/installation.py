@@ -1,6 +1,5 @@
 """The daemons of an earlier release, from its wheel, which a test replaces one by one."""
 
-import re
 import subprocess
 import sys
 from contextlib import ExitStack, closing
@@ -12,10 +11,9 @@ import pytest
 
 from fleet.ledger.db import migrate
 from tests.compat.api_responses import answers, login
-from tests.deploy.roots import REPOSITORY
 from tests.servers import HOST
 from tests.support.api.served import clean_environment
-from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import rows
 from tests.support.programs.forked_daemons import ForkedDaemon
 from tests.support.programs.releases import installed
 from tests.support.rigs.api_load import Api, wait_for, wait_until_all_is_done
@@ -34,7 +32,7 @@ SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 FOURTH = Release("0.3.0", "63217bf3", "r0022", has_node_tokens=True)
 FIFTH = Release("0.4.0", "2c87721d", "r0027", has_node_tokens=True)
-SIXTH = Release("0.5.0", "33e51a1e", "r0035", has_node_tokens=True)
+SIXTH = Release("0.5.0", "35f31f73", "r0035", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
@@ -121,19 +119,6 @@ class Installation:
         if node not in self.tokens:
             self.issue_token(node)
         self.restart(node)
-
-    def prepare_rollback(self, *releases: Release) -> None:
-        """Run the statements that the manual has for a rollback to these releases."""
-        page = (REPOSITORY / "docs/operator/older-releases.md").read_text()
-        for release in releases:
-            [script] = re.findall(rf"(?s)## To {re.escape(release.name)}\n.*?```sql\n(.*?);\s*```", page)
-            for statement in script.split(";"):
-                execute(self.rig.db, statement)
-
-    def roll_back(self) -> None:
-        if not self.release.has_node_tokens:
-            self.tokens.clear()
-        self.restart(*NODES, "resources", "api", "reconciler", **self.old)
 
     def migrate_until(self, point: str, uuid: str, node: str) -> str:
         """Begin a migration, and wait until a worker is held at the point. Return the operation's id."""

@@ -7,7 +7,6 @@ from contextlib import closing
 import pytest
 
 from fleet.client import Client
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db.database import Database
 from tests.support.api.cli_setup import created, room  # noqa: F401 - an autouse fixture
 from tests.support.ledger.fleet_setup import execute
@@ -161,7 +160,3 @@ def test_earlier_api_means_no_question(fleet, on_terminal, monkeypatch):
 
     assert on_terminal("instance delete early").code == 0
     assert state_of(fleet, instance) == "deleting"
-
-
-def test_setting_blocks_a_rollback(db):
-    assert "CONFIRM_DATA_LOSS" in [blocker.name for blocker in blockers(db, "r0027")]

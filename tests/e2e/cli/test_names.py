@@ -2,14 +2,11 @@
 
 import io
 import sys
-from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 
 from fleet.cli import names
-from fleet.ledger.checks.rollback import blockers
-from fleet.ledger.db.database import Database
 from tests.support.api.cli_setup import created
 from tests.support.api.served import served_on
 
@@ -116,8 +113,6 @@ def test_strict_names_keep_scripts_and_the_api_from_a_tenants_instance(fleet, se
     assert admin.delete("/instances/mail").status_code == 404
     assert state_of(fleet, uuid) == "running"
     assert fleet("instance", "delete", "shop/mail").code == 0
-    with closing(Database(served.database_url)) as db:
-        assert [blocker.name for blocker in blockers(db, "r0022")] == ["STRICT_NAMES"]
 
 
 def test_snapshots_follow_the_same_rules(fleet, admin, monkeypatch):

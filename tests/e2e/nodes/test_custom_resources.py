@@ -71,19 +71,6 @@ def test_removal_from_a_node_can_be_repeated_and_points_out_an_absent_name(fleet
     assert "its resources were: none" in second.out
 
 
-def test_check_rollback_names_the_instance(served: Served, fleet: Fleet, name: str) -> None:
-    check = ("ctl", "check-rollback", "--config", str(served.config))
-    assert fleet("instance", "create", name, *SIZE, "--resource", f"{name}=1").code == 0
-
-    blocked = fleet(*check, "r0017")
-
-    assert (blocked.code, name in blocked.out) == (1, True), blocked
-    assert fleet(*check, "r0019").code == 0
-    assert "is not a ledger format" in fleet(*check, "0.2.0").err
-    assert fleet("instance", "delete", name).code == 0
-    assert name not in fleet(*check, "r0017").out
-
-
 def test_name_in_the_file_is_a_conflict(admin: As, name: str) -> None:
     def publish(counts):
         return admin.put(f"/nodes/{name}/metrics", {"metrics": {**METRICS, "custom_resources": counts}})

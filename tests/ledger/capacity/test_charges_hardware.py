@@ -8,7 +8,6 @@ import pytest
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks.reconcile import reconcile
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants, claim_views, resource_limits
 from fleet.ledger.nodes import node_registry, samples
@@ -143,13 +142,11 @@ def test_full_claim_refuses_more_but_allows_a_change_of_kind(db):
 
     assert (type(outcome), outcome.over_claim) == (Admitted, ())
     assert instances.get(db, uuid).request["dedicated"] is True
-    assert [blocker.feature for blocker in blockers(db, "r0017")] == ["dedicated cores or huge pages"]
     for dedicated in (False, True):
         refusal = admit(db, ask(node_id, {"cpus": 1, "memory_mb": 1, "dedicated": dedicated}))
         assert (refusal.failing_stage, refusal.figures[0].shortfall) == (Stage.CLAIM, 1)
     assert claim_grants.change(db, claim, {"cpus": 2}).code == "claim_below_usage"
     assert isinstance(fleet_setup.grow(db, ask(node_id, {"cpus": 3}, instance_uuid=uuid)), Admitted)
-    assert blockers(db, "r0017") == []
 
 
 @pytest.mark.parametrize(("quota", "most"), [("dedicated-cpus", 3), ("huge-pages-mb", 1999)])
@@ -270,7 +267,6 @@ def test_gpu_guest_locks_memory_only_under_libvirt(db, backend, lost):
     admitted(db, ask(node_id, {"gpus": 1}))
 
     assert limit(db, node_id) == EMPTY_LIMIT - lost
-    assert blockers(db, "r0017") == []
 
 
 def test_reconciler_counts_an_older_gpu_guest_even_beyond_the_bound(db, lease):

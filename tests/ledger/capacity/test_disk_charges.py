@@ -5,7 +5,6 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.ledger.capacity import charges, disk_charges, guest_sizes
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import Difference, verify
 from fleet.ledger.nodes import samples, supplies
 from fleet.ledger.nodes.offered_pools import REMOVED
@@ -92,7 +91,6 @@ def test_each_disk_counts_in_its_own_pool(db):
     assert instance.disk_gb == 5
     assert default_gb(db, node_id) == 12
     assert bulk_of(db, node_id) == (100, 100)
-    assert [blocker.feature for blocker in blockers(db, "r0017")] == ["data disks"]
     fleet_setup.assert_exact(db)
 
 

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.claims import claim_grants, claim_views
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
@@ -132,6 +131,4 @@ def test_update_changes_only_what_it_names(db):
     assert claim_grants.change(db, claim, {"cpus": 50}).limit_resources == {"gbit": 5, "licence": 2}
     assert claim_grants.change(db, claim, {}, resources={"licence": 1}).code == "claim_below_usage"
     assert claim_grants.change(db, claim, {}, resources={"licence": None}).limit_resources == {"gbit": 5}
-    assert claim in [blocker.uuid for blocker in blockers(db, "r0017")]
     assert "limit_resources" not in claim_grants.change(db, claim, {}, resources={"gbit": None}).as_dict()
-    assert claim not in [blocker.uuid for blocker in blockers(db, "r0017")]

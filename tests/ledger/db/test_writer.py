@@ -16,7 +16,6 @@ import pytest
 from sqlalchemy import event
 
 from fleet.ledger.backup import dump
-from fleet.ledger.checks import rollback
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db import database_servers, migrate, writer
 from fleet.ledger.db.database import Database
@@ -371,12 +370,6 @@ def test_account_without_the_table_is_told_what_to_do(cluster, connect, name):
 def test_migrated_schema_is_that_of_single_server(ledger, maria):
     assert reflected(ledger) == reflected(maria)
     assert all(table.primary_key.columns for table in metadata.tables.values()), "Galera needs primary keys"
-
-
-def test_rollback_to_release_without_writer_is_refused(ledger, maria):
-    assert [blocker.feature for blocker in rollback.blockers(ledger, "r0025")] == ["a Galera cluster"]
-    assert rollback.blockers(ledger, "r0026") == []
-    assert rollback.blockers(maria, "r0025") == []
 
 
 @pytest.mark.parametrize("right", ["lease", "key", "bare key", "node token"])

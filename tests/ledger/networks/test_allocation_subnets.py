@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.networks import addresses, allocation, changes, records
 from fleet.model.cluster_network import RangeRoom
 from fleet.model.errors import Conflict
@@ -119,12 +118,3 @@ def test_excluded_address_can_be_named_or_leased_by_dhcp(db, ctx):
 
     assert address_of(ctx, created(ctx, naming("192.0.2.10/24"))) == "192.0.2.10"
     changes.update(db, "prod", {"exclude": ["192.0.2.10-192.0.2.12"]})
-
-
-@pytest.mark.parametrize(("used", "cleared"), [(IPV6, NO_IPV6), ({"exclude": ["192.0.2.11"]}, {"exclude": []})])
-def test_rollback_is_refused_while_a_network_has_them(db, ctx, used, cleared):
-    define(ctx, **THREE, **used)
-
-    assert [blocker.name for blocker in blockers(db, "r0027")] == ["prod"]
-    changes.update(db, "prod", cleared)
-    assert blockers(db, "r0027") == []

@@ -4,7 +4,6 @@ import pytest
 
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import address_list
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.networks import allocation, changes, members, records
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.instances import InstanceChange
@@ -61,7 +60,6 @@ def test_addresses_in_use_keep_the_range_and_the_record(db, ctx):
         changes.delete(db, "prod")
 
     assert records.on(db, "lan") == network
-    assert "prod" in [blocker.name for blocker in blockers(db, "r0026")]
     changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.10"})
 
 

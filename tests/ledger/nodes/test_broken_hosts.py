@@ -3,7 +3,7 @@
 from dataclasses import asdict
 from uuid import uuid4
 
-from fleet.ledger.checks import neglected, rollback
+from fleet.ledger.checks import neglected
 from fleet.ledger.nodes import broken_hosts, node_registry, samples
 from fleet.ledger.records.task_state import tasks
 from fleet.model.broken_host import Lack, Tally, tally
@@ -49,7 +49,6 @@ def test_only_the_tasks_of_broken_hosts_count_as_departures(db):
     assert broken_hosts.awaited(db, TaskKind.EVACUATE) == {uuid}
     assert not broken_hosts.awaited(db, TaskKind.REBALANCE)
     assert not neglected.lost_guests(db)
-    assert [blocker.uuid for blocker in rollback.blockers(db, "r0032")] == [task.id]
 
     db.unit(lambda conn: tasks.finish(conn, task, TaskState.CANCELLED, "", "admin"))
 

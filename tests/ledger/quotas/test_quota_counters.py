@@ -1,7 +1,6 @@
 """The counters of a quota are verified and corrected, and its row ends with its namespace."""
 
 from fleet.ledger.checks.reconcile import reconcile
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import leases
@@ -25,9 +24,8 @@ def test_wrong_counters_are_found_and_corrected(db):
     assert (used(db, "cpus"), used(db, "gpus")) == (7, 0)
 
 
-def test_quota_prevents_a_rollback_until_its_namespace_is_deleted(db):
+def test_quota_goes_with_its_namespace(db):
     set_quota(db, "shop", cpus=1)
 
-    assert [(blocker.feature, blocker.namespace) for blocker in blockers(db, "r0026")] == [("a quota", "shop")]
     namespaces.delete(db, "shop")
-    assert blockers(db, "r0026") == []
+    assert fleet_setup.rows(db, "SELECT namespace FROM namespace_quotas") == []

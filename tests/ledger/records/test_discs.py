@@ -5,7 +5,6 @@ from functools import partial
 import pytest
 
 from fleet.ledger.apply import apply
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.plan import Outdated, Plan, Written
 from fleet.ledger.records import discs, images, instances
 from fleet.ledger.records.instances import InstanceChange
@@ -29,15 +28,12 @@ def holding(made, image):
     return Plan(discs=(hold,))
 
 
-def test_earlier_release_reads_an_iso_as_a_raw_disk_and_is_no_way_back(db):
+def test_iso_is_stored_as_a_raw_image(db):
     added = add_iso(db)
 
     assert added.format is ImageFormat.ISO
     assert images.listing(db, 10) == [added] == [images.get(db, "installer")]
     assert rows(db, "SELECT format FROM images") == [{"format": "raw"}]
-    assert [(found.feature, found.name) for found in blockers(db, "r0034")] == [("an ISO", "installer")]
-    images.remove(db, "installer")
-    assert blockers(db, "r0034") == []
 
 
 def test_iso_is_in_use_until_its_instance_is_deleted(db):

@@ -4,7 +4,6 @@ import pytest
 
 from fleet.api.routers import ceilings as routes
 from fleet.ledger.apply import apply
-from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
@@ -148,14 +147,3 @@ def test_waiting_create_gets_the_ceilings_that_were_set_meanwhile(ctx, db, admin
     path = waiting.headers["Location"]
     assert tenant.get(path).json()["state"] == "creating"
     assert limits_at(tenant, path) == (100, 5, 20)
-
-
-def test_limits_and_ceilings_block_a_rollback_until_they_are_removed(db, admin, tenant):
-    admin.patch(CEILINGS, json={"disk_rate_mb": 10})
-    path = create(tenant)
-    assert {blocker.feature for blocker in rollback.blockers(db, "r0026")} == {"rate limits", "ceilings on rates"}
-
-    for limited in (CEILINGS, path):
-        admin.patch(limited, json={"disk_rate_mb": 0})
-
-    assert rollback.blockers(db, "r0026") == []

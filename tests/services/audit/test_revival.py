@@ -5,7 +5,6 @@ from dataclasses import asdict
 import pytest
 
 from fleet.ledger.checks import neglected
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.model.storage_pools import PoolSample, pools_in
@@ -83,7 +82,6 @@ def test_dry_run_changes_nothing_and_a_repeat_adds_no_operation(site):
     assert site.instance(uuid) == before
     assert revive_guests(site.context, Order()) == revive_guests(site.context, Order())
     assert len(operations.unfinished(site.db, uuid)) == 1
-    assert [blocker.feature for blocker in blockers(site.db, "r0033")].count("an unfinished revival") == 1
 
 
 def test_disk_without_a_snapshot_is_listed_and_blanked_only_on_request(site):

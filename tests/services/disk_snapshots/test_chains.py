@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks import rollback
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model import snapshot_chains
 from fleet.model.errors import Conflict
@@ -121,22 +120,6 @@ def test_older_control_host_stops_increments_and_the_deletion_of_parents(site: O
 
     execute(site.db, "UPDATE snapshot_hosts SET seen_at = 0 WHERE host = 'old'")
     assert parents(guest.take()) == {"root": full.uuid}
-
-
-def test_rollback_waits_for_the_setting_the_increments_and_their_parents(site: Outage, guest: Guest) -> None:
-    def blockers() -> list[str]:
-        return [blocker.name for blocker in rollback.blockers(site.db, "r0033")]
-
-    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", None)  # the rig sets it, and it is an obstacle of its own
-    base = guest.take("base")
-    middle = guest.take("middle")
-    last = guest.take("last")
-    guest.delete(middle)
-    assert blockers() == ["INCREMENTAL_SNAPSHOTS", "last", "base", "middle"]
-
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", None)
-    guest.delete(last)
-    assert (blockers(), [snapshot.uuid for snapshot in listed(site)]) == ([], [base.uuid])
 
 
 def test_limit_with_room_for_one_chain_lets_the_chains_follow_each_other(

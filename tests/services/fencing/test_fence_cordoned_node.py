@@ -4,7 +4,6 @@ from contextlib import closing
 
 import pytest
 
-from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.task_state import tasks
 from fleet.model.node import Scheduling
@@ -94,18 +93,6 @@ def test_operator_takes_the_node_over(site, close, reason):
     site.turn()
 
     assert (site.refusals(), site.agent.calls) == ([reason], [])
-
-
-def test_cordon_is_an_operators_after_a_rollback(site):
-    fail_a_create(site)
-    assert [blocker.name for blocker in rollback.blockers(site.db, "r0022")] == ["n1"]
-    rollback.forget_history(site.db, "r0022")
-    assert rollback.blockers(site.db, "r0022") == []
-    site.silence("n1")
-
-    site.turn()
-
-    assert (site.refusals(), site.agent.calls) == (["cordoned"], [])
 
 
 def test_cordon_of_an_operator_during_the_fencing_holds(site):

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import fencings, returns
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane.leases import LeaseLost
@@ -133,7 +132,6 @@ def test_fast_pace_has_five_minutes_of_probation(site):
 
 
 def test_nothing_returns_without_the_setting(site):
-    assert [blocker.name for blocker in rollback.blockers(site.db, "r0032")] == ["AUTO_RETURN"]
     site.configure(AUTO_RETURN="false")
     site.fail_and_return()
 

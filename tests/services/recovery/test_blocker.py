@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import unblocking as node_side
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import blocks, outages
 from fleet.ledger.records.control_plane import leases
 from fleet.model.fence_conditions import cannot_restart
@@ -190,12 +189,11 @@ def test_restored_ledger_does_not_repeat_a_block_that_was_lifted(returned):
     assert (returned.runs_on(), returned.ceph.addresses()) == ({"a"}, [])
 
 
-def test_addresses_outlast_an_offline_pool_and_refuse_a_rollback(site):
+def test_addresses_outlast_an_offline_pool(site):
     site.sample("a", offline="no answer", identity="", client_addresses=[])
     site.sample("b", client_addresses=["127.0.0.1"])
     fleet_setup.publish(site.db, "c", cpus=8)
     assert [block.addresses for block in blocks.listing(site.db)] == [ADDRESSES["a"], [], []]
-    assert [found.name for found in blockers(site.db, "r0024")] == ["a", "b"]
 
 
 def test_admin_sees_blocks_and_lifts_only_that_of_a_removed_node(returned):

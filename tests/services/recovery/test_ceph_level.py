@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.config.fence_file import read_fence_file
-from fleet.ledger.checks import rollback
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import fencings, outages, recovery_obstacles, returns
 from fleet.ledger.records import events, operations
@@ -116,13 +115,9 @@ def test_guest_moves_only_once_the_node_is_blocked(site):
 
     assert (fencing.action, fencing.state, fencing.power) == ("block", "done", None)
     assert outages.read(site.db).attempts == 1
-    assert len(rollback.blockers(site.db, "r0025")) == 3
     [move] = site.step(steps.get(site.ctx, fencing.task_id)).moves
     assert move.state == "waiting"
     assert site.recover(fencing).state == "done"
-    assert rollback.forget_history(site.db, "r0022") == 0  # the node is still blocked
-    assert rollback.forget_history(site.db, "r0025") == 2  # the fencing, and the mark of its cordon
-    assert rollback.blockers(site.db, "r0025") == []
     assert site.ceph.addresses() == ADDRESSES["a"]
 
 

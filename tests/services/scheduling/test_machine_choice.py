@@ -7,7 +7,6 @@ import pytest
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import InvalidRequest, WorkerSilent
 from fleet.model.features import Feature
@@ -71,7 +70,6 @@ def test_new_guest_gets_a_type_that_cordoned_nodes_have_too(site):
         cluster_config.put(site.db, "MACHINE_TYPE", "pc-q35-72", by="")
 
     assert site.instance(running(site, "n1")).guest["machine"] == OLD
-    assert blockers(site.db, "r0022") == []
 
 
 def test_only_a_guest_without_memory_changes_its_type(site, newer):
@@ -124,25 +122,3 @@ def test_ordinary_move_keeps_the_type_and_names_buffered_disks(site, specs, monk
 
     assert (specs[-1].machine, specs[-1].buffered_disks, site.count(CHANGES)) == ("", ("root",), 0)
     assert specs[-1].keeps_io_thread
-
-
-def test_rollback_is_refused_while_an_io_thread_can_reach_an_older_qemu(site, monkeypatch):
-    def blocking():
-        return [blocker.uuid for blocker in blockers(site.db, "r0022")]
-
-    newer_qemu = [OLD, "pc-q35-9.1", NEW]
-    report(site, "n1", newer_qemu)
-    monkeypatch.setattr(SimulatedHypervisor, "guest", lambda *_: GuestInfo(machine=OLD, io_thread=True))
-    uuid = running(site, "n1")
-    assert blocking() == [uuid]
-
-    site.stop(uuid)
-    site.work()
-    assert blocking() == []
-    execute(site.db, "UPDATE instances SET sleeping = 1")
-    assert blocking() == [uuid]
-
-    report(site, "n2", ["virt-7.2"])
-    for name in set(sites.OTHERS) - {"n2"}:
-        report(site, name, newer_qemu, features=())
-    assert blocking() == []

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import drains, node_registry, supplies
 from fleet.ledger.plan import AddCharge, Plan
@@ -91,7 +90,6 @@ def test_plain_instance_stores_nothing_new(db, ctx):
 
     assert "custom_resources" not in instances.get(db, made.uuid).request
     assert fleet_setup.rows(db, "SELECT holdings FROM charges") == [{"holdings": None}]
-    assert blockers(db, "r0017") == []
 
 
 def test_undeclared_name_is_invalid(ctx):
@@ -298,10 +296,6 @@ def test_lowered_count_takes_nothing_from_an_instance(db, ctx, count):
     assert used(db) == {"n1": 3}
     assert resize_instance(ctx, uuid, {"cpus": 3}, resources={"licence": 2}).node == "n1"
     fleet_setup.assert_exact(db, over_limit=["n1"])
-    assert [(blocker.feature, blocker.uuid) for blocker in blockers(db, "r0017")] == [("custom resources", uuid)]
-    assert blockers(db, "r0019") == []
-    resize_instance(ctx, uuid, {}, resources={"licence": 0})
-    assert blockers(db, "r0017") == []
 
 
 @pytest.mark.matrix

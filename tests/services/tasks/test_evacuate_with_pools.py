@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.snapshots import descents
 from fleet.model.data_disks import as_stored
@@ -214,7 +213,6 @@ def test_put_back_waits_for_the_next_node_of_the_storage(site: Outage, files: Po
     lost_node.give_up(site.context, "n1", ADMIN)
     site.work()
     assert files.aside  # n4 is active, but reaches only the root disk
-    assert any("has set aside" in blocker.feature for blocker in blockers(site.db, "r0022"))
 
     files.revive(other)
     removed_node.end_stranded(site.context)

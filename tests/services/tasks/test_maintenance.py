@@ -5,7 +5,6 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
@@ -45,7 +44,7 @@ def test_a_wave_waits_for_the_last_one_and_a_cordoned_node_stays_so(site: Outage
     assert len(tasks.listing(site.db, 9, kind=TaskKind.DRAIN)) == 4
     assert (states_of_n1(site), nodes.get(site.db, "n4").scheduling) == (("finished", "enabled"), "cordoned")
     assert {site.instance(uuid).node for uuid in guests} <= {"n2", "n3"}
-    assert (site.differences(), rollback.blockers(site.db, "r0021")) == ([], [])
+    assert site.differences() == []
 
 
 def test_a_second_start_and_an_early_done_are_refused(site: Outage) -> None:
@@ -90,7 +89,6 @@ def test_a_ready_node_outlasts_a_cancel(site: Outage, stopped: str) -> None:
     maintenance.cancel(site.context)
     advance(site, 1)
     assert (*states_of_n1(site), site.instance(stopped).state) == ("ready", "cordoned", "stopped")
-    assert [blocker.name for blocker in rollback.blockers(site.db, "r0021")] == ["n1"]
     with pytest.raises(Conflict, match="still ready"):
         start_n1(site)
     bring_back(site)
@@ -110,11 +108,10 @@ def test_a_cancel_before_ready_undoes_everything(site: Outage, rounds: int) -> N
 
 def test_its_shutdown_timeout_overrides_that_of_the_guest(site: Outage) -> None:
     uuid = running(site, "n1", shutdown_seconds=90)
-    task = start_n1(site, stop_unmovable=True, shutdown_seconds=600)
+    start_n1(site, stop_unmovable=True, shutdown_seconds=600)
     advance(site)
     (stop,) = operations.listing(site.db, 1, instance=uuid)
     assert (stop.kind, stop.shutdown_seconds) == ("stop", 600)
-    assert task.id in [blocker.uuid for blocker in rollback.blockers(site.db, "r0022")]
 
 
 def test_it_names_the_guest_whose_power_was_cut(site: Outage) -> None:
@@ -253,7 +250,6 @@ def test_a_sibling_settles_until_the_operator_proceeds(site: Outage) -> None:
     advance(site, 3)
     bring_back(site)
     assert "gets 3600 s to settle" in site.step(task).reason
-    assert [blocker.uuid for blocker in rollback.blockers(site.db, "r0023")] == [task.id]
     maintenance.proceed(site.context, "n2")
     advance(site, 2)
     assert site.instance(second).state == "stopped"

@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.task_state import displaced_guests
 from fleet.model.update import InstanceUpdate
@@ -126,7 +125,6 @@ def test_cancelled_return_is_not_repeated(site: Outage, away: str) -> None:
     bring_back(site)
     task = put_back.advance(site.context)
     assert task
-    assert task.id in [blocker.uuid for blocker in blockers(site.db, "r0022")]
     steps.cancel(site.context, task.id)
     advance(site, 1)
     assert (maintenance.latest(site.context).task.state, broken(site)) == ("done", [(away, "placement.node n1")])

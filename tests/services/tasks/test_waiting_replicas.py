@@ -5,7 +5,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.ledger.records.task_state import tasks
 from fleet.model.task import TaskKind
@@ -68,7 +67,6 @@ def test_replica_restarts_when_a_destination_appears_after_the_deadline(site):
 
 def test_replica_starts_when_its_node_returns_and_the_evacuation_is_done(site):
     task = pass_deadline(site, recovered(site))
-    assert task.id in [blocker.uuid for blocker in blockers(site.db, "r0022")]
 
     site.revive(storage="nfs")
 

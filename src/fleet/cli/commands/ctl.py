@@ -2,7 +2,6 @@
 
 import json
 import platform
-import re
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,7 +45,6 @@ ANSWER_SECONDS: Final = 20  # a busy node must not look silent, and these comman
 KEY: Final = Argument(help="A cluster-wide key")
 Key = Annotated[str, KEY]
 Value = Annotated[str, Argument(help="The new value")]
-LedgerFormat = Annotated[str, Argument(metavar="FORMAT", help="The earlier release's ledger format: r0027 for 0.4.0")]
 
 
 @app.callback()
@@ -183,38 +181,6 @@ def verify_ledger(cli: CliContext, config: Config = None) -> None:
 def _warn_of_duplicates(duplicates: Sequence["DuplicateAddress"]) -> None:
     for duplicate in duplicates:
         warn(f"{duplicate}; {duplicate.remedy}")
-
-
-def _list_obstacles(cli: CliContext, ledger_format: str, config: Config, *, forgets_history: bool) -> None:
-    from fleet.ledger.checks.rollback import Blocker, blockers, forget_history, host_blockers
-
-    if not re.fullmatch(r"r[0-9]{4}", ledger_format):
-        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0027, which is that of 0.4.0")
-    found = host_blockers(settings_of(config), ledger_format)
-    with open_database(config) as database:
-        if forgets_history:
-            deleted = 0 if found else forget_history(database, ledger_format)
-            note(f"records deleted: {deleted}")
-        found += blockers(database, ledger_format)
-    cli.output.listing([blocker._asdict() for blocker in found], Blocker._fields, title="obstacles")
-    if found:
-        raise Exit(REFUSED)
-
-
-@app.command()
-def check_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
-    """List what uses a feature that an earlier release lacks. Changes nothing. Exits 1 if there is any."""
-    _list_obstacles(cli, ledger_format, config, forgets_history=False)
-
-
-@app.command()
-def prepare_rollback(cli: CliContext, ledger_format: LedgerFormat, config: Config = None) -> None:
-    """Delete the records of finished operations and fencings that an earlier release cannot list.
-
-    These are rescues, disk moves and changes of discs. Their events stay. Automatic cordons become an operator's.
-    While `check-rollback` lists anything else, this deletes nothing and exits 1.
-    """
-    _list_obstacles(cli, ledger_format, config, forgets_history=True)
 
 
 @app.command()

@@ -5,7 +5,6 @@
 | an automatic fencing, or `NODE_FAILURES_CORDON`       | is set, unless an operator has closed the node |
 | the drain of a maintenance's wave                     | stays                                          |
 | an operator's cordon, uncordon, drain or evacuation   | is cleared                                     |
-| `fleet ctl prepare-rollback`                          | is cleared                                     |
 """
 
 from typing import Final

@@ -10,7 +10,6 @@ from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.boot.saved_variables import tpm_in_pool
 from fleet.hypervisor.libvirt.boot.state_files import write_tpm_copy
 from fleet.hypervisor.libvirt.connection import import_libvirt
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import images
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
@@ -463,7 +462,6 @@ def assert_copies_have_both_parts(rig, guest):
     snapshot = taken(rig, guest.uuid)
     assert store_of(rig).manifest(snapshot.uuid).format == 4
     assert reading.needed_features(rig.db, snapshot.uuid) == ["tpm"]
-    assert sum("state of a TPM" in blocker.feature for blocker in blockers(rig.db, "r0028")) == 2
     guest.plant(LATER)
     write_mark(guest, b"later mark")
 

@@ -1,6 +1,5 @@
 """The queries for copies and for the deletes behind them, on both databases."""
 
-from fleet.ledger.checks import rollback
 from fleet.ledger.records.queue import copies
 from fleet.services.operations.creation.fork import fork
 from fleet.services.operations.deletion.delete import delete_instance
@@ -9,7 +8,7 @@ from tests.support.services.fork_setup import body
 from tests.support.services.reschedule_setup import running
 
 
-def test_only_a_delete_behind_a_copy_keeps_its_state_and_blocks_a_rollback(db):
+def test_only_a_delete_behind_a_copy_keeps_its_state(db):
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     source = running(ctx, {})
@@ -20,6 +19,5 @@ def test_only_a_delete_behind_a_copy_keeps_its_state_and_blocks_a_rollback(db):
 
     assert states == ["running", "deleting"]
     assert copies.requested_of(db, source.uuid) == copies.forks_of(db, source.uuid) == [forked.operation_id]
-    assert [blocker.uuid for blocker in rollback.blockers(db, "r0022")] == [source.uuid]
     assert copies.with_waiting_delete(db, [source.uuid, other.uuid]) == {source.uuid}
     assert copies.deleted_unrecorded(db) == []

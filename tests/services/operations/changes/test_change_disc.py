@@ -4,9 +4,7 @@ import pytest
 
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.state import read_state
-from fleet.ledger.checks.rollback import blockers, forget_history
 from fleet.ledger.records import images, instances, operations
-from fleet.model.lifecycle import OperationKind
 from fleet.model.progress import never, no_progress
 from fleet.services.operations.boot.missing_discs import MISSING
 from fleet.services.operations.engine.cancel import cancel
@@ -145,14 +143,3 @@ def test_boot_from_the_disc_fails_if_the_stop_before_it_was_cancelled(site):
 
     assert "only a stopped one" in operations.get(site.db, start["operation_id"]).error
     assert instances.get(site.db, site.uuid).shown_state == "running"
-
-
-def test_rollback_forgets_the_finished_changes(site):
-    assert "stored changes of discs" in [blocker.feature for blocker in blockers(site.db, "r0034")]
-    finish(site, "DELETE", "")
-    for name in ("installer", "drivers"):
-        images.remove(site.db, name)
-
-    forget_history(site.db, "r0034")
-
-    assert OperationKind.CHANGE_DISC not in [operation.kind for operation in operations.listing(site.db, 99)]

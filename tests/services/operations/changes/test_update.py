@@ -4,7 +4,6 @@ import pytest
 
 from fleet.ledger import updates
 from fleet.ledger.capacity import locked_neighbours
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Conflict, ConstraintsBroken, InstanceProtected, InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.request import Reason
@@ -61,7 +60,7 @@ def test_update_changes_only_what_it_names(db, ctx):
     assert (event["before"]["name"], event["after"]["name"], event["by"]) == ("instance", "db", "ann")
 
 
-def test_notes_stay_out_of_events_and_decisions_and_block_a_rollback_until_they_are_removed(db, ctx):
+def test_notes_stay_out_of_events_and_decisions(db, ctx):
     uuid = created(ctx, notes="the old text").uuid
     notes = "  Büro 🙂\n\n<b>the new text</b>\n"
 
@@ -69,10 +68,8 @@ def test_notes_stay_out_of_events_and_decisions_and_block_a_rollback_until_they_
     assert update(ctx, uuid, name="db").instance.request["notes"] == notes
     history_rows = fleet_setup.rows(db, "SELECT payload FROM events UNION ALL SELECT request FROM decisions")
     assert not any(text in str(history_rows) for text in ("the old text", "the new text"))
-    assert [(blocker.feature, blocker.uuid) for blocker in blockers(db, "r0027")] == [("notes", uuid)]
 
     assert "notes" not in update(ctx, uuid, notes="").instance.request
-    assert blockers(db, "r0027") == []
 
 
 @pytest.mark.parametrize("dry_run", [False, True])

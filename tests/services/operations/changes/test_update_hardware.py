@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
@@ -58,11 +57,9 @@ def test_change_is_pending_until_the_guest_boots(site, kinds):
 
     update(site, uuid, disk_bus="virtio", clock="utc")
     assert site.instance(uuid).pending_hardware == {"disk_bus": "virtio", "clock": "utc"}
-    assert uuid in [found.uuid for found in blockers(site.db, "r0034")]
 
     power(site, uuid, *kinds)
     assert site.instance(uuid).pending_hardware == {}
-    assert uuid not in [found.uuid for found in blockers(site.db, "r0034")]
 
 
 @pytest.mark.parametrize(("present", "pending"), [("sata", "virtio"), ("virtio", "sata")])

@@ -5,7 +5,6 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent.update import write_record
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.networks import changes
 from fleet.ledger.records import events
 from fleet.ledger.updates import SETTINGS_RENEWED
@@ -96,19 +95,16 @@ def test_named_server_stays_until_it_is_taken_back(site):
     assert servers(site, uuid) == NEW
 
 
-def test_named_address_inherits_and_prevents_a_rollback_until_all_is_named(site):
-    def is_blocker():
-        return any(blocker.uuid == uuid for blocker in blockers(site.db, "r0027"))
-
+def test_named_address_inherits_until_all_is_named(site):
     uuid = running(site, "web", networks=["prod"], fixed_addresses={"prod": NAMED}).uuid
-    assert (servers(site, uuid), is_blocker()) == (OLD, True)
+    assert servers(site, uuid) == OLD
     replace_servers(site)
     power(site, uuid, "stop", "start")
     assert servers(site, uuid) == NEW
 
     update(site.context, uuid, fixed_addresses={"prod": NAMED | {"gateways": ["192.0.2.7"], "dns": ["192.0.2.8"]}})
 
-    assert (servers(site, uuid), is_blocker()) == ((("192.0.2.7",), ("192.0.2.8",)), False)
+    assert servers(site, uuid) == (("192.0.2.7",), ("192.0.2.8",))
     assert site.instance(uuid).request["interfaces"]["lan"] == {"slot": 0, "filtered": True}
 
 

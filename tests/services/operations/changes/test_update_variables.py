@@ -6,7 +6,6 @@ import pytest
 
 from fleet.hypervisor.contract import Abilities
 from fleet.ledger import updates
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import images
 from fleet.model.errors import Conflict, InvalidRequest
@@ -144,7 +143,6 @@ def test_earlier_release_gets_no_pending_reset(site):
     add_image(site, "efi", firmware=Firmware.UEFI)
     (uuid,) = site.fill(1, image="efi")
     update(site.context, uuid, reset_variables=True)
-    assert uuid in [found.uuid for found in blockers(site.db, "r0034")]
 
     node_registry.report_worker(site.db, "n1", asdict(Abilities(version="1", features=(Feature.UEFI,))))
     with pytest.raises(Conflict, match="lacks"):

@@ -10,7 +10,6 @@ from fleet.cli import app
 from fleet.cli.commands import ctl
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.checks import address_list
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
@@ -261,7 +260,7 @@ def test_addresses_need_a_new_worker_and_no_user_network(db, ctx):
     assert created(ctx, ADDRESS).node == "new"
 
 
-def test_search_domains_need_a_new_worker_and_block_a_rollback(db, ctx):
+def test_search_domains_need_a_new_worker(db, ctx):
     offer(ctx, "a", features=(Feature.ADDRESSES,))
     assert refused(create(ctx, naming(search=["example.org"]))).stage == "features"
 
@@ -274,8 +273,6 @@ def test_search_domains_need_a_new_worker_and_block_a_rollback(db, ctx):
 
     [interface] = domain_interfaces(db, instances.get(db, made.uuid), is_new=True)
     assert interface.search == ("example.org",)
-    assert [(blocker.feature, blocker.uuid) for blocker in blockers(db, "r0017")] == [("DNS search domains", made.uuid)]
-    assert blockers(db, "r0022") == []
 
 
 @pytest.mark.slow

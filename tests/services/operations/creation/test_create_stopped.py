@@ -3,7 +3,6 @@
 import pytest
 from pydantic import ValidationError
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import create_instance
@@ -23,7 +22,6 @@ def test_guest_first_boots_at_a_start(site: Outage) -> None:
     assert site.carry_out(created.operation_id) == "done"
     assert (site.instance(created.uuid).state, site.states(created.node)) == ("stopped", {"quiet": "shut_off"})
     assert site.differences() == []
-    assert "a create that ends stopped" in [blocker.feature for blocker in blockers(site.db, "r0034")]
 
     site.carry_out(change_power(site.context, created.uuid, None, OperationKind.START).operation_id)
     assert (site.instance(created.uuid).state, site.states(created.node)) == ("running", {"quiet": "running"})

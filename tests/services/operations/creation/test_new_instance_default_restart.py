@@ -3,7 +3,6 @@
 import pytest
 
 from fleet.client.transport import USER_AGENT
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest
@@ -82,13 +81,11 @@ def test_repeated_create_gets_its_first_instance_after_the_setting_has_changed(s
         return site.client.post("/instances", json=SMALL, headers={"Idempotency-Key": "once"}).json()["uuid"]
 
     first = create()
-    assert [blocker.name for blocker in blockers(site.db, "r0027")] == ["DEFAULT_RESTART"]
     site.call("PUT", SETTING, value=False)  # as YAML reads `no`
 
     assert create() == first
     assert policy(site, first) == "on-failure"
     assert policy(site, site.create(disk_gb=1)) == "no"
-    assert not blockers(site.db, "r0027")
 
 
 def test_dry_run_and_create_avoid_a_worker_that_cannot_restart(site):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import images, instances
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.features import Feature
@@ -148,20 +147,16 @@ def update(ctx, made, **hardware):
     return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
 
 
-def test_tablet_prevents_a_rollback_until_it_is_taken_away(ctx):
+def test_tablet_can_be_added_and_taken_away(ctx):
     made = created(ctx, image="debian")
 
-    def blocking():
-        return [found.uuid for found in blockers(ctx.database, "r0034") if found.uuid]
-
     updated = update(ctx, made, tablet=True)
-    assert (updated.changed, blocking()) == (["virtual_hardware.tablet"], [made.uuid])
+    assert updated.changed == ["virtual_hardware.tablet"]
     assert "next stopped and started" in updated.warnings[0]
     assert update(ctx, made, drives=True).instance.request["virtual_hardware"] == {"tablet": True, "drives": True}
 
     offer(ctx, "a", "lan", features=without(Feature.DRIVES))
-    update(ctx, made, tablet=False, drives=False)
-    assert blocking() == []
+    assert "virtual_hardware" not in update(ctx, made, tablet=False, drives=False).instance.request
     with pytest.raises(Conflict):
         update(ctx, made, tablet=True)
 

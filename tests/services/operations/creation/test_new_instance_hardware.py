@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.features import Feature
 from fleet.model.image import Firmware, ImageFormat
@@ -127,10 +126,9 @@ def test_update_refuses_what_the_guest_or_its_node_cannot_have(ctx):
     update(ctx, made, clock="Asia/Tokyo")  # it asks nothing new of the node
 
 
-def test_chosen_devices_prevent_a_rollback(ctx):
+def test_default_devices_are_not_stored(ctx):
     made = created(ctx, DEBIAN, virtual_hardware={"disk_bus": "sata", "clock": "Asia/Tokyo"})
-    assert made.uuid in [found.uuid for found in blockers(ctx.database, "r0034")]
 
-    update(ctx, made, disk_bus="virtio", clock="utc")
+    updated = update(ctx, made, disk_bus="virtio", clock="utc")
 
-    assert made.uuid not in [found.uuid for found in blockers(ctx.database, "r0034")]
+    assert "virtual_hardware" not in updated.instance.request

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
@@ -221,7 +220,6 @@ def test_twins_from_before_are_named_and_stay_usable(db):
     assert update(ctx, second, name="web-2").changed == ["name"]
     with pytest.raises(NameTaken):
         update(ctx, second, name=TAKEN)
-    assert [blocker.name for blocker in blockers(db, "r0027")] == ["UNIQUE_NAMES"]
 
 
 @pytest.mark.slow

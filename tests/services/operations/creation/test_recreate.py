@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.apply import apply
-from fleet.ledger.checks import rollback
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.nodes import surveys
 from fleet.ledger.plan import Plan
@@ -262,7 +261,7 @@ def test_snapshot_without_settings_says_so(ctx):
     assert "saved no settings" in result.not_restored[0]
 
 
-def test_guest_is_protected_as_it_was_and_prevents_a_rollback(db, ctx):
+def test_guest_is_protected_as_it_was(db, ctx):
     made = web(ctx)
     execute(db, "UPDATE instances SET protected = 1")
     snapshot = snapshot_of(ctx, made)
@@ -272,7 +271,6 @@ def test_guest_is_protected_as_it_was_and_prevents_a_rollback(db, ctx):
     made = back(ctx, snapshot).created
 
     assert stored(ctx, made).protected
-    assert [(one.feature, one.uuid) for one in rollback.blockers(db, "r0033")] == [("a recreated instance", made.uuid)]
 
 
 def test_taken_name_needs_another(ctx):

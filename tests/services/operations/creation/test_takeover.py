@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.agent.dispatch import carry_out
-from fleet.ledger.checks import address_list, duplicate_addresses, rollback
+from fleet.ledger.checks import address_list, duplicate_addresses
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.networks import addresses
 from fleet.ledger.records import instances, operations
@@ -61,7 +61,6 @@ def test_adopted_guest_starts_again_once_its_successor_is_gone(site):
     uuid = site.replaced()
     with pytest.raises(Conflict, match="has replaced this adopted guest"):
         site.power(OLD, "start")
-    assert [blocker.uuid for blocker in rollback.blockers(site.db, "r0027")] == [uuid]
     delete_instance(site.ctx, uuid, None)
     with pytest.raises(Conflict, match="has not removed it yet"):
         site.power(OLD, "start")
@@ -71,7 +70,6 @@ def test_adopted_guest_starts_again_once_its_successor_is_gone(site):
 
     assert site.old.state == "running"
     assert not site.is_mac_free()
-    assert rollback.blockers(site.db, "r0027") == []
 
 
 def test_mac_address_stays_with_the_successor_when_the_adopted_guest_goes(site):

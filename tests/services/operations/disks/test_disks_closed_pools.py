@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import Forbidden
 from fleet.model.request import InstanceRequest
@@ -84,11 +83,10 @@ def test_no_remedy_names_a_closed_pool(site):
     assert "into pool bulk" not in str(site.call("POST", "/placements/explain", **SIZE)["remedies"])
 
 
-def test_setting_warns_of_mistakes_and_prevents_a_rollback(site):
+def test_setting_warns_of_mistakes(site):
     site.call("PUT", SETTING, 400, value="default,,bulk")
     site.call("PUT", SETTING, 400, value=",".join(f"pool-{number}" for number in range(200)))
     misspelled, of_new_disks = site.call("PUT", SETTING, value="default, bluk")["warnings"]
 
     assert "did you mean" in misspelled
     assert "set NEW_DISKS_POOL" in of_new_disks
-    assert [blocker.name for blocker in blockers(site.db, "r0025")] == ["POOLS_CLOSED_TO_TENANTS"]

@@ -7,7 +7,6 @@ import pytest
 from fleet.agent.domain_reports import Comparison
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges, guest_sizes
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
@@ -37,7 +36,6 @@ def test_root_disk_is_charged_in_its_pool_all_its_life(site):
     path = f"/instances/{uuid}"
     assert site.charged(uuid) == (2, 30)
     assert decisions.recent_creates(site.db, since_us=0, limit=1)[0].size["disk_gb"] == 2
-    assert [blocker.uuid for blocker in blockers(site.db, "r0023")] == [uuid]
 
     site.call("POST", f"{path}/disks", name="data", size_gb=5, pool="bulk")
     assert site.charged(uuid) == (2, 35)
@@ -64,7 +62,6 @@ def test_setting_applies_only_to_new_disks_that_name_no_pool(site):
 
     assert site.charged(named) == (1, 2)
     assert site.charged(site.call("POST", f"/instances/{old}/fork")["uuid"]) == (1, 0)
-    assert [blocker.name for blocker in blockers(site.db, "r0023")] == ["NEW_DISKS_POOL"]
     site.call("POST", f"/instances/{old}/disks", name="data", size_gb=3)
     assert site.charged(old) == (1, 3)
     assert site.call("GET", "/placements/capacity?cpus=1&memory_mb=64&disk_gb=40")["fits"] == 2

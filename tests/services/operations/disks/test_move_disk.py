@@ -9,7 +9,6 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.disk_rules import spare_in_use
 from fleet.ledger.capacity import charges
-from fleet.ledger.checks.rollback import blockers, forget_history
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import node_registry
@@ -42,7 +41,6 @@ def test_both_pools_are_charged_until_the_disk_has_moved(site):
     assert not verify(site.db).differences
     assert site.call("POST", "/disks/root/move", pool="bulk") == accepted
     assert site.call("GET", "", 200)["disk_move"]["to_pool"] == "bulk"
-    assert [blocker.feature for blocker in blockers(site.db, "r0023")] == ["an unfinished move of a disk"]
     site.call("POST", "/disks/root/move", 409, pool="default")
     site.call("POST", "/disks/data/move", 409, pool="bulk")
     site.call("DELETE", "/disks/data", 409)
@@ -56,9 +54,6 @@ def test_both_pools_are_charged_until_the_disk_has_moved(site):
         site.call("POST", f"/disks/{name}/move", pool="default")
         site.ends_with(DATA, replace(ARCHIVE, pool="default"))
     assert charged(site) == (32, 0)
-    assert [blocker.feature for blocker in blockers(site.db, "r0023")] == ["stored moves of disks"]
-    forget_history(site.db, "r0023")
-    assert blockers(site.db, "r0023") == []
 
 
 @pytest.mark.parametrize(
@@ -78,18 +73,6 @@ def test_old_copy_that_cannot_be_removed_fails_the_move_only_if_the_guest_may_ne
     assert operations.get(site.db, accepted["operation_id"]).state == state
     assert (instance.pool, instance.disk_move is None) == ("bulk", state == "done")
     assert not verify(site.db).differences
-
-
-def test_moved_uefi_guest_prevents_a_rollback_until_its_next_start(site):
-    for pool in ("bulk", "default"):
-        site.call("POST", "/disks/root/move", pool=pool)
-        site.ends_with(DATA, ARCHIVE)
-    for action, forgotten in (("stop", 0), ("start", 2)):
-        site.call("POST", f"/{action}")
-        site.ends_with(DATA, ARCHIVE)
-        fleet_setup.execute(site.db, "UPDATE instances SET guest = :facts", facts='{"features": ["uefi"]}')
-
-        assert forget_history(site.db, "r0023") == forgotten
 
 
 def test_refusal_says_why_and_changes_nothing(site):

@@ -6,7 +6,6 @@ import pytest
 
 from fleet.api.routers.operations import OperationAnswer
 from fleet.api.routers.tasks import task_answer
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
@@ -44,8 +43,6 @@ def test_a_drain_obeys_the_default_bandwidth_and_a_request_replaces_it(site, mon
     assert migrate_instance(site.context, site.instance(limited), bandwidth_mb=7) == first
     with pytest.raises(Conflict, match="migrating already"):
         migrate_instance(site.context, site.instance(limited), bandwidth_mb=8)
-    settings = ["MIGRATION_BANDWIDTH_MB", "MIGRATION_THROTTLE_SECONDS"]
-    assert [blocker.name for blocker in blockers(site.db, "r0022")] == [*settings, "i0"]
     carry_on(site, first.operation_id)
     carry_on(site, migrate_instance(site.context, site.instance(unlimited), bandwidth_mb=0).operation_id)
     site.run(site.drain())

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from fleet.hypervisor.contract import Abilities
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import events
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
@@ -101,16 +100,6 @@ def test_fork_inherits_it_and_its_deadline_grows_behind_a_stop(rig):
     alone = deadline_of_fork()
     power(rig, uuid, "stop")
     assert deadline_of_fork() == alone + 900
-
-
-def test_only_another_timeout_blocks_a_rollback(rig):
-    uuid = running(rig, "n1", shutdown_seconds=900)
-    assert [blocker.uuid for blocker in blockers(rig.db, "r0022")] == [uuid]
-    update_instance(rig.context, uuid, None, InstanceUpdate(shutdown_seconds=60))
-    power(rig, uuid, "stop")
-    assert blockers(rig.db, "r0022") == []
-    stop(rig, uuid, 900)
-    assert [blocker.uuid for blocker in blockers(rig.db, "r0022")] == [uuid]
 
 
 def test_older_worker_gets_only_the_default(rig):

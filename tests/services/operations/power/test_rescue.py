@@ -7,7 +7,6 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import charges
-from fleet.ledger.checks.rollback import blockers, forget_history
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
@@ -56,16 +55,10 @@ def test_disk_is_charged_in_the_pool_of_the_root_until_the_stop(site, pool, duri
     assert (site.ends_with(DATA, ARCHIVE).state, charged(site)) == ("running", during)
     shown = site.call("GET", "", 200)["rescue"]
     assert shown == {"operation_id": accepted["operation_id"], "image": "tools", "disk_gb": 3, "is_over": False}
-    assert "a rescue" in [blocker.feature for blocker in blockers(site.db, "r0026")]
-    assert forget_history(site.db, "r0026") == 0
 
     stopped = finish(site, "/stop")
 
     assert (stopped.state, stopped.rescue, stopped.disk_gb, charged(site)) == ("stopped", None, 2, before)
-    [stored] = blockers(site.db, "r0026")
-    assert "`fleet ctl prepare-rollback r0026`" in stored.remedy
-    forget_history(site.db, "r0026")
-    assert blockers(site.db, "r0026") == []
 
 
 def test_disk_operations_moves_and_boots_are_refused_meanwhile(site):

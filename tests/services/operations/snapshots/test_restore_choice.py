@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from fleet.agent.update import write_record
-from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.data_disks import as_stored
@@ -162,7 +161,6 @@ def test_restore_of_one_disk_never_becomes_a_wider_one(site: Outage, uuid: str) 
     ]
     assert [answer.status_code for answer in answers] == [400, 404, 202, 202, 409, 409]
 
-    assert [blocker.uuid for blocker in blockers(site.db, "r0022")] == [uuid]
     leased = operations.lease(site.db, answers[2].json()["operation_id"], "worker of 0.3.0", 60)
     with pytest.raises(Conflict, match="upgrade"):
         open_download(NodeScope(site.db, site.context), Lease(leased.uuid, leased.number), "disk-root")

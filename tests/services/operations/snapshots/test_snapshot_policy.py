@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.checks import rollback
 from fleet.ledger.records.snapshots import coverage, snapshot_policies, snapshot_schedules
 from fleet.model.snapshot_policy import CLUSTER
 from fleet.model.update import InstanceUpdate
@@ -198,16 +197,3 @@ def test_each_pass_of_the_sweep_takes_one_page(site: Outage, nights: Nights) -> 
     assert site.count("snapshot_schedules") == 2
     sweep.advance()
     assert site.count("snapshot_schedules") == 3
-
-
-def test_policy_and_exemption_prevent_a_rollback(site: Outage, nights: Nights) -> None:
-    site.fill(1)
-    (left_out,) = site.fill(1, snapshot_policy="off")
-    nights.set_policy()
-    PolicySweep(site.db).advance()
-    assert len(rollback.blockers(site.db, "r0033")) == 2
-
-    snapshot_policies.remove(site.db, CLUSTER, by="")
-    update_instance(site.context, left_out, None, InstanceUpdate(snapshot_policy="on"))
-
-    assert rollback.blockers(site.db, "r0033") == []
