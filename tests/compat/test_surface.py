@@ -1,6 +1,7 @@
-"""Public names may be hidden or deprecated, but never removed."""
+"""The public names of the last release keep working, except for the breaks that the changelog announces."""
 
 import json
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,18 @@ import pytest
 from tests.compat import baseline_files
 from tests.compat.surface import REQUIRED, surface
 
-SURFACES = baseline_files.matching("*-surface.json")
+# The deliberate breaks since the last release. A key is text that the changelog has under "What you must do". Its value
+# lists the names that went, as `surface` spells them. A name includes its parts, such as a command's options, and the
+# schemas that only this name has used. A release empties this table.
+BREAKS: dict[str, tuple[str, ...]] = {}
+
+CHANGELOG = Path(__file__).parents[2] / "CHANGELOG.md"
+(BASELINE,) = baseline_files.matching("*-surface.json")
+
+
+@pytest.fixture(scope="module")
+def old() -> dict[str, list[str]]:
+    return json.loads(baseline_files.read(BASELINE))
 
 
 @pytest.fixture(scope="module")
@@ -16,15 +28,48 @@ def new() -> dict[str, list[str]]:
     return surface()
 
 
-@pytest.mark.parametrize("path", SURFACES, ids=lambda path: path.stem)
-def test_old_names_exist_and_no_required_input_was_added(path: Path, new: dict[str, list[str]]) -> None:
-    old = json.loads(baseline_files.read(path))
+@pytest.fixture(scope="module")
+def gone(old: dict[str, list[str]], new: dict[str, list[str]]) -> set[str]:
+    return {name for kind in old if kind != REQUIRED for name in {*old[kind]} - {*new[kind]}}
+
+
+def unannounced(gone: set[str], announced: Collection[str]) -> list[str]:
+    left = set(gone)
+    todo = list(announced)
+    while todo:
+        whole = todo.pop()
+        parts = {name for name in left if name == whole or name.startswith(f"{whole} ")}
+        left -= parts
+        # A field's line ends with the name of its schema. That name is gone too if nothing else uses the schema.
+        last_words = {name.rpartition(" ")[2] for name in parts}
+        todo += [word for word in last_words & left if word[0].isupper()]
+    return sorted(left)
+
+
+def test_old_names_exist(gone: set[str]) -> None:
+    assert unannounced(gone, [name for names in BREAKS.values() for name in names]) == []
+
+
+def test_no_required_input_was_added(old: dict[str, list[str]], new: dict[str, list[str]]) -> None:
     callable_then = {*old["routes"], *old["commands"]}
+    added = {*new[REQUIRED]} - {*old[REQUIRED]}
 
-    gone = [f"{kind}: {name}" for kind in old if kind != REQUIRED for name in sorted({*old[kind]} - {*new[kind]})]
-    demanded = [
-        name for name in new[REQUIRED] if name not in old[REQUIRED] and name.rpartition(" ")[0] in callable_then
-    ]
+    assert [name for name in added if name.rpartition(" ")[0] in callable_then] == []
 
-    assert not gone, "\n".join(gone)
-    assert not demanded, "\n".join(demanded)
+
+def test_each_break_has_happened(gone: set[str]) -> None:
+    assert [name for names in BREAKS.values() for name in names if name not in gone] == []
+
+
+def test_changelog_tells_users_of_each_break() -> None:
+    newest_release = CHANGELOG.read_text().split("\n## ")[1]
+    steps = newest_release.partition("### What you must do")[2].partition("\n### ")[0]
+
+    assert [text for text in BREAKS if text not in " ".join(steps.split())] == []
+
+
+def test_break_covers_its_parts_and_its_own_schemas_only() -> None:
+    covered = {"Answer nodes", "Answer nodes Nodes", "Nodes", "Nodes first", "Nodes first Shared"}
+    others = {"Answer nodes_total", "Shared name"}
+
+    assert unannounced(covered | others, ["Answer nodes"]) == sorted(others)
