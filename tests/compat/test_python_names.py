@@ -1,4 +1,4 @@
-"""The Python names that released collections, strategies, stages and scripts use keep their paths."""
+"""The Python names of the last release that its manual shows, or that its Ansible collection imports, keep working."""
 
 import importlib
 import pkgutil
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fleet.client import Client
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.query import PlacementQuery
@@ -28,31 +29,23 @@ def test_names_can_be_imported(user):
 
 
 @pytest.fixture(scope="module")
-def given():
-    """The arguments of a strategy or a stage, and their parts."""
-    document = a_document(a_node(name="a", gpu_count=1), instances=[{"uuid": "i1", "node": "a"}])
-    frame = ClusterView.from_json(document).frame
+def client():
+    with Client("http://fleet.invalid", "system", "key") as unconnected:
+        yield unconnected
+
+
+@pytest.mark.parametrize("collection", NAMES["collections"])
+def test_collections_of_the_client_keep_their_methods(collection, client):
+    methods = NAMES["collections"][collection].split()
+
+    assert [name for name in methods if not hasattr(getattr(client, collection), name)] == []
+
+
+@pytest.mark.parametrize("path", NAMES["attributes"])
+def test_client_and_arguments_of_strategies_keep_their_attributes(path, client):
+    frame = ClusterView.from_json(a_document(a_node(name="a"))).frame
     query = PlacementQuery.of(parse_placement_request(a_request()), frame)
-    return [
-        query,
-        query.request,
-        query.amounts,
-        frame,
-        frame.config,
-        frame.nodes,
-        frame.nodes.attributes[0],
-        frame.nodes.labelled("rack"),
-        frame.sample,
-        frame.instances,
-        frame.instances["i1"],
-        frame.gpus,
-        frame.gpus.inventory(0),
-        frame.supplies,
-    ]
+    objects = [client, query, frame, frame.nodes, frame.nodes.attributes[0], frame.nodes.labelled("rack")]
+    (shown,) = [candidate for candidate in objects if isinstance(candidate, pkgutil.resolve_name(path))]
 
-
-@pytest.mark.parametrize("path", NAMES["given"])
-def test_arguments_of_strategies_and_stages_keep_their_attributes(path, given):
-    (argument,) = [candidate for candidate in given if isinstance(candidate, pkgutil.resolve_name(path))]
-
-    assert [name for name in NAMES["given"][path].split() if not hasattr(argument, name)] == []
+    assert [name for name in NAMES["attributes"][path].split() if not hasattr(shown, name)] == []

@@ -10,7 +10,6 @@ from fleet.model.config_parsers import Parser
 from fleet.model.cpu_list import cpu_list_text
 from fleet.model.errors import InvalidRequest
 from fleet.model.input_errors import shown
-from fleet.model.spelling import suggestion  # noqa: F401 - compat(0.1.0): its Ansible role imports it from here
 
 
 @dataclass(frozen=True, slots=True)

@@ -221,8 +221,6 @@ class NodeIndex:
         rank[sorted(range(len(self.names)), key=self.names.__getitem__)] = np.arange(len(self.names))
         return rank
 
-    traits = property(operator.attrgetter("attributes"))  # compat(0.1.0): strategies for it use this name
-
 
 class SampleColumns:
     """The sample columns with fallbacks for older nodes. Frames share it until a node publishes."""
@@ -545,14 +543,6 @@ class FleetColumns:
         over &= is_known
         return over[at]
 
-    roster = property(operator.attrgetter("nodes"))  # compat(0.1.0): strategies for it use this name
-    # compat(0.1.0-preview): strategies that were written for it use these names.
-    room = headroom
-    room_cpus = property(operator.attrgetter("headroom_cpus"))
-    room_memory = property(operator.attrgetter("headroom_memory"))
-    room_disk = property(operator.attrgetter("headroom_disk"))
-    room_instances = property(operator.attrgetter("headroom_instances"))
-
 
 def _threads_with_load(frame: FleetColumns) -> tuple[Ints, Mask]:
     """Return the schedulable threads, and the nodes that have published both them and their load."""
@@ -564,12 +554,3 @@ def _copy_with(original: T, **attributes: object) -> T:
     clone = copy.copy(original)
     vars(clone).update(attributes)
     return clone
-
-
-# compat(0.1.0-preview): strategies that were written for it import these names.
-Frame = FleetColumns
-Roster = NodeIndex
-Traits = NodeAttributes
-Sample = SampleColumns
-charged = np.maximum
-row = operator.getitem

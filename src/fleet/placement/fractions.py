@@ -110,6 +110,3 @@ def _ranks(terms: Sequence[Fractions], places: int) -> list[Words]:
     ]
     rank = {value: at for at, value in enumerate(sorted({value for column in columns for value in column}))}
     return [(np.array([rank[value] for value in column], dtype=np.int64),) for column in columns]
-
-
-roomy = widened  # compat(0.1.0-preview): strategies that were written for it import this name

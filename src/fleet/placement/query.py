@@ -175,6 +175,3 @@ def on_other_networks(request: PlacementRequest, frame: FleetColumns, at: int) -
     by_node = zip(frame.nodes.names, first_networks, strict=True)
     narrowed = avoiding(request, frame, {node for node, network in by_node if network in {first_networks[at], ""}})
     return narrowed if narrowed.destinations else None
-
-
-Ask = PlacementQuery  # compat(0.1.0-preview): strategies that were written for it import this name

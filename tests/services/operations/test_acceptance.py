@@ -11,7 +11,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations import acceptance
-from fleet.services.operations.kinds import KINDS, UNDECIDED
+from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.obstacles import CHECKS, Obstacle, Situation
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.rigs.situations import ACCEPTED, REQUESTS, SITUATIONS, Scene
@@ -65,8 +65,7 @@ def test_obstacle_has_a_check_and_a_situation(obstacle):
 
 
 @pytest.mark.parametrize("kind", OperationKind)
-def test_kind_says_what_it_accepts(kind):
-    assert KINDS[kind].accepts is not UNDECIDED, f"the row of {kind} lacks `accepts`"
+def test_each_action_has_a_request(kind):
     assert KINDS[kind].is_action == (kind in REQUESTS), f"{kind} needs both `is_action` and a line in REQUESTS"
 
 

@@ -33,7 +33,6 @@ from fleet.services.operations.engine import undo
 from fleet.services.operations.obstacles import Accepts, Obstacle
 
 _ANY_STATE: Final = frozenset(InstanceState)
-UNDECIDED: Final = Accepts(verb="", states=_ANY_STATE, refused_by=frozenset(), feature=None)
 
 
 class Cancel(Enum):
@@ -47,7 +46,7 @@ class Kind:
     module: str
     begins_with_lease: bool = True  # False: the worker calls `begin` itself, after it has the lease
     is_action: bool = False  # a user requests it for an existing instance
-    accepts: Accepts = UNDECIDED  # compat(0.4.0): its `Kind` lacks this. A test refuses the default in a row.
+    accepts: Accepts
     cancel: Cancel
     undo: Callable[[Database, OperationView, str], Plan | None]  # for one that no worker holds
     waits_behind: frozenset[OperationKind]  # any other open operation refuses it
