@@ -45,7 +45,6 @@ class FixedAnswer(ResponseModel):
     addresses: list[str] = Field([])
     gateways: list[str] = Field([])
     dns: list[str] = Field([])
-    # compat(0.2.0): its Ansible collection would take an empty list for a change, and its provider could not read it.
     search: list[str] = Field([], exclude_if=lambda domains: not domains, description="Left out if there are none")
 
 

@@ -20,6 +20,7 @@ from fleet.api.protocol import BoundedProtocol
 from fleet.api.schemas import json_response
 from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.model.errors import FleetError
+from fleet.release import RELEASE, RELEASE_HEADER
 
 BACKLOG: Final = 128
 """In a longer queue, every node of a reconnecting fleet could give up before its TLS handshake begins."""
@@ -77,6 +78,7 @@ class ApiServer(uvicorn.Server):
             access_log=False,
             log_config=None,
             server_header=False,
+            headers=[(RELEASE_HEADER, RELEASE)],  # by which an open web console notices an upgrade
             lifespan="on",
             ws=cast("type[asyncio.Protocol]", _websocket_protocol),
             ws_max_size=WEBSOCKET_MESSAGE_BYTES_MAX,

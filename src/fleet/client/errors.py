@@ -92,6 +92,10 @@ class UnexpectedResponse(ClientError):
         self.status = status
 
 
+class ApiTooOld(ClientError):
+    """The API is of an earlier release than this client. It has carried out nothing but the login."""
+
+
 class WaitError(ClientError):
     """`uuid` names the instance, snapshot or task. `last` is what the wait read last, such as an `Operation`."""
 
@@ -159,7 +163,7 @@ class QuotaExceeded(Forbidden):
 
 
 class NotFound(ApiError):
-    """Also for an object of another namespace, and for a route that an older API lacks."""
+    """Also for an object of another namespace."""
 
     @property
     def hints(self) -> Sequence[str]:

@@ -7,6 +7,9 @@
 | a proxy answers 502, 503 or 504   | likewise                                                       |
 | the token is refused              | logs in again, once                                            |
 | 409, 429 or 503 has `Retry-After` | waits that long, and repeats the request if that is safe       |
+| a host is of an older release     | logs in at the next one, and raises `ApiTooOld` after the last |
+
+Only the login compares releases. That is enough, because an API refuses the tokens of a newer one.
 """
 
 import json
@@ -25,6 +28,7 @@ from fleet.client import credentials, routes
 from fleet.client.credentials import TOKEN_SYNTAX, URL_DEFAULT, TokenFile
 from fleet.client.errors import (
     ApiError,
+    ApiTooOld,
     ClientError,
     InvalidArgument,
     UnexpectedResponse,
@@ -36,6 +40,7 @@ from fleet.client.file_body import FileBody
 from fleet.client.response import Response, decoded
 from fleet.client.transport import Host, NoAnswer, chunks
 from fleet.names import SYSTEM
+from fleet.release import RELEASE, is_older
 
 ANSWER_SECONDS: Final = 30.0
 FAILOVER_CONNECT_SECONDS: Final = 5.0
@@ -97,7 +102,8 @@ class Session:
         self._retries = retries
         self.sleep = sleep
         self._token: str | None = None
-        self._token_file = token_folder and TokenFile(token_folder, ",".join(self.urls), namespace, self._key)
+        # An older client accepts tokens that this one must not use, so each release has its own file.
+        self._token_file = token_folder and TokenFile(token_folder, RELEASE, ",".join(self.urls), namespace, self._key)
         self._login_lock = threading.Lock()
 
     @classmethod
@@ -258,6 +264,16 @@ class Session:
             return self._token
 
     def _log_in(self) -> str:
+        for _ in self._hosts:
+            token, release = self._ask_for_token()
+            if release is not None and not is_older(release, RELEASE):
+                return token
+            outdated = self._current  # it may be the only one that has missed an upgrade
+            self._current = self._hosts[(self._hosts.index(outdated) + 1) % len(self._hosts)]
+        raise _too_old(outdated, release, self.timeout)
+
+    def _ask_for_token(self) -> tuple[str, str | None]:
+        """Return a token, and the release that the API names with it."""
         request = _Request(
             method="POST",
             path="/auth",
@@ -275,7 +291,8 @@ class Session:
             # The body may echo the key, so it is not shown.
             message = f"no token from {self.url}/auth: it answered {response.status}, and does not answer as fleet does"
             raise UnexpectedResponse(message, status=response.status)
-        return token
+        release = response.body.get("release")
+        return token, release if isinstance(release, str) else None
 
     def _patiently(self, request: _Request, send: Callable[[_Request], Response]) -> Response:
         """Repeat a request after its `Retry-After`, unless the waits would add up to more than the limit."""
@@ -361,6 +378,27 @@ def _exchange(host: Host, request: _Request) -> Response:
     if retry_after and isinstance(body, dict):
         body["retry_after"] = retry_after
     return Response(answer.status, body, time.perf_counter() - started, retry_after=retry_after)
+
+
+def _too_old(host: Host, release: str | None, timeout: float) -> ApiTooOld | UnexpectedResponse:
+    release = release or _version_at(host, timeout)
+    if release is None:
+        message = f"{host.url} names no release of fleet, neither at /auth nor at /healthz"
+        return UnexpectedResponse(f"{message}; this client needs an API of {RELEASE} or newer")
+    return ApiTooOld(
+        f"the API at {host.url} is fleet {release}, but this client needs {RELEASE} or newer",
+        f"upgrade the cluster, or use the client of fleet {release}",
+    )
+
+
+def _version_at(host: Host, timeout: float) -> str | None:
+    """Before 0.6.0, only `/healthz` has the version. Without one, the server may not be fleet at all."""
+    try:
+        health = _exchange(host, _Request(method="GET", path="/healthz", repeatable=True, timeout=timeout)).body
+    except NoAnswer:
+        return None
+    version = health.get("version") if isinstance(health, Mapping) and health.get("status") == "ok" else None
+    return version if isinstance(version, str) and is_older(version, RELEASE) else None
 
 
 def _may_retry(request: _Request, response: Response) -> bool:

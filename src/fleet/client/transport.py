@@ -19,8 +19,7 @@ DEAD_HOST_SECONDS: Final = 5
 SMALL_BODY_BYTES: Final = 32 * 1024  # a host's kernel accepts this much although its API is busy
 IDLE_CONNECTIONS_MAX: Final = 128
 TARGET_CHARACTERS_MAX: Final = 200
-# compat(0.4.0): the builds after that release have its version, so the comment tells them apart for the API.
-USER_AGENT: Final = f"fleet/{__version__} (knows DEFAULT_RESTART)"
+USER_AGENT: Final = f"fleet/{__version__}"
 
 
 class NoAnswer(Exception):

@@ -1,6 +1,6 @@
 // The frame of the web console: sign-in, navigation, and the view that the address names.
 
-import { get, may, session, signIn, signOut } from "./lib/api.js";
+import { get, may, reloadRequest, session, signIn, signOut } from "./lib/api.js";
 import { el, nodesOf, patch } from "./lib/dom.js";
 import { sentence } from "./lib/format.js";
 import { outage, refresh } from "./lib/live.js";
@@ -106,7 +106,7 @@ function showView() {
   const [, name, id] = route().path.match(PATH) ?? [];
   const current = SECTIONS.find(({ path, needs }) => path === name && may(needs));
   patch(at("sections"), navigation(current?.under ?? name));
-  patch(at("outage"));
+  patch(at("outage"), reloadRequest);
   const view = (id ? current?.item : current?.view) ?? notFound;
   main.replaceChildren(...nodesOf(view(id)));
   main.focus({ preventScroll: true });
@@ -163,7 +163,7 @@ main.before(searchBox());
 at("skip").addEventListener("click", () => main.focus());
 addEventListener("polled", () => {
   const problem = outage();
-  patch(at("outage"), problem && `${problem} The dimmed figures are old. Retrying…`);
+  patch(at("outage"), problem ? `${problem} The dimmed figures are old. Retrying…` : reloadRequest);
   if (!problem) patch(at("updated"), `Updated ${new Date().toLocaleTimeString()}`);
   showTitle();
 });

@@ -14,6 +14,7 @@ import httpx
 import jwt
 import pytest
 
+from fleet.release import RELEASE
 from tests.servers import wait_until
 from tests.support.api.served import SECRET, As, Names, Served, assert_problem, calling_from, somewhere
 
@@ -272,7 +273,7 @@ def test_every_route_returns_same_401_without_valid_token(served: Served) -> Non
 
 
 def test_expired_token_is_401(served: Served, admin: As) -> None:
-    claims = jwt.decode(admin.token, SECRET, algorithms=["HS256"])
+    claims = jwt.decode(admin.token, SECRET, algorithms=["HS256"], audience=RELEASE)
     fresh = As.with_token(admin.client, jwt.encode(claims, SECRET, algorithm="HS256"))
     expired = As.with_token(
         admin.client, jwt.encode({**claims, "exp": int(time.time()) - 1}, SECRET, algorithm="HS256")

@@ -12,10 +12,12 @@ import pytest
 from argon2 import PasswordHasher
 from argon2.exceptions import VerifyMismatchError
 
+from fleet import __version__
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.model.errors import DatabaseUnavailable, FleetError, Unauthenticated
+from fleet.release import RELEASE
 from fleet.services.access import authentication
 from fleet.services.access.admin_key import ensure_admin_key
 from fleet.services.access.authentication import (
@@ -112,6 +114,18 @@ def test_token_expiry_uses_database_clock(database: Database, monkeypatch: pytes
     # Only the machine's clock has passed the hour. The database's clock is read again after a minute.
     elapsed.now += TOKEN_SECONDS + 1
     assert one.verify(token, HERE).namespace == "tenant"
+
+
+def test_token_of_a_newer_release_is_refused(database: Database) -> None:
+    authenticator = watched(database, DatabaseClock(database, Elapsed()), Elapsed())
+    claims = jwt.decode(authenticator.login("tenant", "k1.secret", HERE).token, options={"verify_signature": False})
+    older = jwt.encode({**claims, "aud": "0.5.9+r0035"}, SECRET, algorithm="HS256")
+    newer = jwt.encode({**claims, "aud": f"{__version__}+r9999"}, SECRET, algorithm="HS256")
+
+    assert claims["aud"] == RELEASE
+    assert authenticator.verify(older, HERE).namespace == "tenant"
+    with pytest.raises(Unauthenticated):
+        authenticator.verify(newer, HERE)
 
 
 def test_database_clock_advances_during_outage(database: Database, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,15 @@ from tests.support.programs.browser import Page
 
 pytestmark = pytest.mark.system
 
+ANSWER_AS_ANOTHER_RELEASE = """
+window.realFetch = fetch;
+window.fetch = async (...call) => {
+  const answer = await realFetch(...call);
+  const text = (await answer.text()).replace(answer.headers.get("Fleet-Release"), "9.0.0+r0900");
+  return new Response(text, { status: answer.status, headers: { "Fleet-Release": "9.0.0+r0900" } });
+};
+"""
+
 
 def test_console_asks_only_for_permissions_that_exist(admin: As) -> None:
     source = "".join(file.read_text() for file in ROOT.rglob("*.js"))
@@ -133,3 +142,18 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
 
     assert [title.lower() for title in page.texts(".tabs a")] == list(tabs)
     admin.delete(f"/auth/namespaces/system/keys/{name}").raise_for_status()
+
+
+def test_page_of_another_release_asks_for_a_reload(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+    assert page.texts("#outage") == [""]
+    page.run(ANSWER_AS_ANOTHER_RELEASE)
+    try:
+        page.sees("Reload the page")
+        page.run("$('#sign-out').click()")
+        page.fill("Namespace", "system")
+        page.fill("Key", served.admin_key)
+        page.press("Enter")
+        page.wait_for("$('#login-problem').innerText.includes('Reload the page')")
+    finally:
+        page.run("window.fetch = window.realFetch")

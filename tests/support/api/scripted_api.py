@@ -9,6 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 
+from fleet.release import RELEASE
+
 DROPPED = None
 EMPTY_LIST = (200, {"items": [], "next_cursor": None}, {})
 
@@ -52,7 +54,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(api.logins.pop(0))
         else:
             api.tokens.append(f"token-{len(api.tokens) + 1}")
-            self._answer((200, {"token": api.tokens[-1], "expires_in": 60}, {}))
+            self._answer((200, {"token": api.tokens[-1], "expires_in": 60, "release": RELEASE}, {}))
 
     do_POST = do_PUT = do_DELETE = do_GET  # noqa: N815 - the base class's names
 

@@ -12,6 +12,7 @@ from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.refusal_text import describe_refusal
 from fleet.client import Client, Response
 from fleet.model.errors import RateLimited
+from fleet.release import RELEASE
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.scheduling import redaction
 
@@ -104,6 +105,7 @@ def test_client_logs_in_again_when_its_token_is_refused_with_429(monkeypatch):
         failures.token_failed("192.0.2.1")
     with pytest.raises(RateLimited) as limited:
         failures.token_failed("192.0.2.1")
-    script = iter([(200, {"token": "a"}), (429, limited.value.extra), (200, {"token": "b"}), (204, None)])
+    login = (200, {"token": "a", "release": RELEASE})
+    script = iter([login, (429, limited.value.extra), login, (204, None)])
     monkeypatch.setattr("fleet.client.session._exchange", lambda *_: Response(*next(script)))
     assert Client("http://unused.invalid", key="key").send("GET", "/nodes").status == 204

@@ -117,4 +117,9 @@ print(*sys.modules)
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
 
     assert {"pydantic", "sqlalchemy", "fastapi", "numpy", "typer", "rich"}.isdisjoint(loaded)
-    assert {name.split(".")[1] for name in loaded if name.startswith("fleet.")} == {"client", "arch_names", "names"}
+    assert {name.split(".")[1] for name in loaded if name.startswith("fleet.")} == {
+        "client",
+        "arch_names",
+        "names",
+        "release",
+    }

@@ -6,7 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from fleet import __version__
 from fleet.client import (
+    ApiTooOld,
     Client,
     ClientError,
     InvalidArgument,
@@ -17,6 +19,7 @@ from fleet.client import (
     Unreachable,
 )
 from fleet.client.session import BUSY_RETRIES_MAX
+from fleet.release import RELEASE
 from tests.support.api.scripted_api import DROPPED, dead_host, scripted_api
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
@@ -123,6 +126,52 @@ def test_expired_token_is_renewed_once(client, api, refusal):
 
     assert client.send("GET", "/nodes").status == refusal[0]
     assert [seen.headers["Authorization"] for seen in api.seen] == ["Bearer token-1", "Bearer token-2"]
+
+
+def login_at(release):
+    return (200, {"token": "token-0", "release": release}, {})
+
+
+@pytest.mark.parametrize("release", [RELEASE, "0.100.0+r0001", "10.0.0+r0100"])
+def test_api_of_the_same_or_a_newer_release_gets_no_further_request(client, api, release):
+    api.logins = [login_at(release)]
+
+    client.request("POST", REBOOT)
+
+    assert [seen.path for seen in api.seen] == [REBOOT]
+
+
+@pytest.mark.parametrize("release", [f"{__version__}+r0001", "0.5.9+r9999"])
+def test_older_api_gets_only_the_login(client, api, release):
+    api.logins = [login_at(release)]
+
+    with pytest.raises(ApiTooOld) as raised:
+        client.request("POST", REBOOT)
+
+    assert release in raised.value.message
+    assert RELEASE in raised.value.message
+    assert api.seen == []
+
+
+@pytest.mark.parametrize(
+    "health", [[(404, "<html>", {})], [(200, {"version": "0.1"}, {})], [(200, {"status": "ok"}, {})], 2 * [DROPPED]]
+)
+def test_other_server_with_a_login_is_not_called_an_old_api(client, api, health):
+    api.logins = [(200, {"token": "token-0"}, {})]
+    api.answers = list(health)
+
+    with pytest.raises(UnexpectedResponse, match="names no release"):
+        client.request("POST", REBOOT)
+
+    assert {seen.path for seen in api.seen} == {"/healthz"}
+
+
+def test_host_that_missed_the_upgrade_is_skipped(two_hosts, api, other):
+    api.logins = [(200, {"token": "token-0"}, {})]
+
+    two_hosts.request("POST", REBOOT)
+
+    assert (api.seen, [seen.path for seen in other.seen]) == ([], [REBOOT])
 
 
 def test_threads_share_one_login(client, api):
@@ -252,7 +301,8 @@ def test_proxy_variables_and_redirects_are_ignored(api, other, monkeypatch):
         ([(400, "you sent hush-key", {})], []),
         ([(200, {"token": "hush\ntoken"}, {})], []),
         ([BAD_TOKEN], []),
-        ([(200, {"token": "hush-token"}, {})], 4 * [DROPPED]),
+        ([(200, {"token": "hush-token", "release": RELEASE}, {})], 4 * [DROPPED]),
+        ([(200, {"token": "hush-token"}, {})], []),
     ],
 )
 def test_secrets_appear_in_no_repr_log_or_traceback(api, caplog, slept, logins, answers):

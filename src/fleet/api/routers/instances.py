@@ -11,7 +11,6 @@ from starlette.responses import Response
 
 from fleet.api.create_route import CreateRoute
 from fleet.api.dependencies import KEY_PARAMETER, CallerDep, ContextDep, InstancePath, RetryKeyDep, retry_key
-from fleet.api.earlier_clients import with_implied_restart
 from fleet.api.instance_schemas import (
     AcceptedAnswer,
     ConsoleAnswer,
@@ -164,7 +163,6 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
     # This is the hot path: `CreateRoute` passes these three arguments, and no response model is applied.
     require_right_to_addresses(caller, body)
-    body = with_implied_restart(body, request.headers.get("user-agent", ""))
     key = await retry_key(request, caller, request.headers.get("idempotency-key"))
     state = request.app.state
     namespace = caller.namespace

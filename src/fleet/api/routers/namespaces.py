@@ -22,6 +22,7 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
 from fleet.model.resources import Amounts
+from fleet.release import RELEASE
 from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
 from fleet.services.access.key_ring import KeyRing
@@ -55,6 +56,7 @@ class TokenAnswer(ResponseModel):
     token: str
     expires_in: int = Field(description="seconds")
     read_only: bool = Field(description="Whether its key is read-only")
+    release: str = Field(description="The API's version and ledger format. An older release refuses the token.")
 
 
 class NamespaceAnswer(ResponseModel):
@@ -117,7 +119,8 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
     address = client_address(request)
     auth.failures.refuse_known(address, body.namespace)  # a blocked client must not queue for a thread
     response.headers.update(NO_STORE)
-    return TokenAnswer.of(await run_sync(auth.login, body.namespace, body.key, address, limiter=_logins))
+    token = await run_sync(auth.login, body.namespace, body.key, address, limiter=_logins)
+    return TokenAnswer.of(token, release=RELEASE)
 
 
 @router.get("/namespaces", operation_id="namespace_list")

@@ -17,6 +17,7 @@ from fleet.api.read_only import access_to, reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
 from fleet.model.errors import NoSuch
+from fleet.release import RELEASE
 from fleet.services.access.authentication import Caller
 
 router = make_router("namespaces", "")
@@ -137,5 +138,6 @@ for _file in sorted(ROOT.rglob("*")):
     if _file.suffix in MEDIA_TYPES:
         _path = f"/{_file.relative_to(ROOT)}".removesuffix("index.html")
         _headers = FRAME_HEADERS.get(_path, SCREEN_FILE_HEADERS if _path.startswith(SCREEN_PAGE) else HEADERS)
-        _response = Response(_file.read_bytes(), 200, _headers, MEDIA_TYPES[_file.suffix])
+        _content = _file.read_bytes().replace(b"{{release}}", RELEASE.encode())  # so that the page knows its own
+        _response = Response(_content, 200, _headers, MEDIA_TYPES[_file.suffix])
         router.routes.append(Route(_path, _response, methods=["GET"]))

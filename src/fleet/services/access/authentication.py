@@ -4,6 +4,9 @@ A key is `<name>.<secret>`, so a login verifies exactly one hash; an unknown nam
 in `ADMIN_KEY_FILE` is a bare secret, and so is one that its owner chose, which a login finds by its hash.
 A node's token is `fleet-node.<node>.<secret>[~<expiry>]`.
 
+The audience of a login's token is the release that issued it, and every older API refuses the token. So a client that
+has checked the release at its login changes nothing on a cluster that was rolled back since.
+
 A verified token is cached for `CACHE_SECONDS`, counted from *before* the database read. A revocation commits and then
 waits `REVOCATION_SECONDS` before it responds, so no process accepts the key afterwards (docs/adr/0015).
 """
@@ -30,6 +33,7 @@ from fleet.model.errors import DatabaseUnavailable, Unauthenticated
 from fleet.model.node_token import expiry_us
 from fleet.model.request import is_name
 from fleet.names import SYSTEM
+from fleet.release import RELEASE, is_older
 from fleet.services.access.caller import Caller as Caller  # noqa: PLC0414 - its earlier home
 from fleet.services.access.caller import require_admin as require_admin  # noqa: PLC0414
 from fleet.telemetry import get_logger
@@ -112,12 +116,16 @@ def hashed_token(token: str) -> str:
 def signed_claims(token: str, secret: str) -> Mapping[str, Any] | None:
     """Return the claims of a token that this cluster has signed. It may have expired, and its key may be revoked."""
     try:
-        # PyJWT would check the expiry against this host's clock, not the database's.
-        claims = jwt.decode(token, secret, algorithms=["HS256"], options={"verify_exp": False})
+        claims = _decoded(token, secret)
     except (jwt.PyJWTError, UnicodeError):
         return None
     types = [type(claims.get(name)) for name in ("ns", "key", "made", "exp")]
     return claims if types == [str, str, int, int] else None
+
+
+def _decoded(token: str, secret: str) -> Mapping[str, Any]:
+    # PyJWT would check the expiry against this host's clock, not the database's, and the audience for equality.
+    return jwt.decode(token, secret, algorithms=["HS256"], options={"verify_exp": False, "verify_aud": False})
 
 
 def token_secret(database: Database, configured: str) -> str:
@@ -173,7 +181,8 @@ class Authenticator:
         seconds = TOKEN_SECONDS if found.left_us is None else min(TOKEN_SECONDS, found.left_us // 1_000_000)
         if seconds < 1:
             raise Unauthenticated(_WRONG_KEY)
-        claims = {"ns": namespace, "key": found.name, "made": found.created_at_us, "exp": int(self.clock()) + seconds}
+        expires_at = int(self.clock()) + seconds
+        claims = {"ns": namespace, "key": found.name, "made": found.created_at_us, "exp": expires_at, "aud": RELEASE}
         return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds, found.read_only)
 
     def cached(self, token: str) -> Caller | None:
@@ -194,8 +203,7 @@ class Authenticator:
 
     def key_is_valid(self, token: str) -> bool:
         """Whether the key behind a token that `verify` has accepted still works. A connection may outlast its token."""
-        claims = jwt.decode(token, self.secret, algorithms=["HS256"], options={"verify_exp": False})
-        return self._credential_of(claims) is not None
+        return self._credential_of(_decoded(token, self.secret)) is not None
 
     def _find_named(self, namespace: str, key: str) -> Credential | None:
         candidates: list[Credential] = []
@@ -224,8 +232,8 @@ class Authenticator:
         read_at = self.elapsed()  # before the database read: see the module docstring
         self.last_time = self.clock()
         seconds = min(CACHE_SECONDS, claims["exp"] - self.last_time)
-        if seconds <= 0:
-            raise Unauthenticated(INVALID_TOKEN)  # expired but validly signed: not counted as a failure
+        if seconds <= 0 or is_older(RELEASE, claims.get("aud", RELEASE)):
+            raise Unauthenticated(INVALID_TOKEN)  # validly signed, so not counted as a failure
         credential = self._credential_of(claims)
         if credential is None:
             return None

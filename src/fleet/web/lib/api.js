@@ -4,6 +4,11 @@ import { beginLogin, endLogin, followOtherTabs, keepSession, keptSession } from 
 
 const TIMEOUT_MS = { read: 15_000, write: 60_000 };
 const OUTAGE_CODES = [undefined, "database_unavailable", "overloaded"];
+const RELEASE = document.querySelector("meta[name=release]").content;
+const RELOAD = `This page belongs to fleet ${RELEASE}, but the service now runs another release. Reload the page.`;
+
+/** The request to reload the page, if the last answer came from another release; else "". */
+export let reloadRequest = "";
 
 /**
  * The token, the answer of `GET /auth/permissions` and the placement's `stages`, or null. Each change fires
@@ -43,14 +48,11 @@ export function signOut() {
 }
 
 export async function signIn(namespace, key) {
-  const { token } = await post("/auth", { namespace, key });
+  const { token, release } = await post("/auth", { namespace, key });
+  // An older API refuses the session's token, so after a rollback the page ends up here before it changes anything.
+  if (release !== RELEASE) throw new Error(RELOAD);
   const read = (path) => request("GET", path, undefined, bearer(token));
-  // compat(0.2.0): its API, which may answer during an upgrade, does not list the stages
-  const noStages = (error) => (error.status === 404 ? {} : Promise.reject(error));
-  const [permissions, { stages }] = await Promise.all([
-    read("/auth/permissions"),
-    read("/placements/stages").catch(noStages),
-  ]);
+  const [permissions, { stages }] = await Promise.all([read("/auth/permissions"), read("/placements/stages")]);
   setSession({ token, ...permissions, stages, login: beginLogin() });
 }
 
@@ -77,6 +79,8 @@ export async function request(
       cache: "no-store",
       signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]),
     });
+    const release = response.headers.get("Fleet-Release"); // A proxy's error page has none.
+    if (release) reloadRequest = release === RELEASE ? "" : RELOAD;
     if (response.status === 204) return null;
     document = response.ok ? await response.json() : await response.json().catch(() => ({}));
   } catch {

@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.client.transport import USER_AGENT
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest
@@ -43,25 +42,6 @@ def test_members_of_a_group(site, fields, expected):
     site.call("POST", "/instances/batch", count=2, instance={"name": "web", **SMALL, **fields})
 
     assert [member["restart"] for member in site.call("GET", "/instances")["items"]] == [expected] * 2
-
-
-@pytest.mark.parametrize(
-    ("user_agent", "fields", "expected"),
-    [
-        ("fleet/0.2.0", {"unique_name": True}, "no"),
-        ("fleet/0.4.0", {"unique_name": True}, "no"),
-        ("fleet/0.4.0", {"unique_name": True, "restart": "on-failure"}, "on-failure"),
-        ("fleet/0.4.0", {}, "on-failure"),
-        (USER_AGENT, {"unique_name": True}, "on-failure"),
-        ("curl/8.0", {"unique_name": True}, "on-failure"),
-    ],
-)
-def test_earlier_terraform_provider_keeps_its_default(site, user_agent, fields, expected):
-    body = {"name": "web", **SMALL, **fields}
-
-    created = site.client.post("/instances", json=body, headers={"User-Agent": user_agent})
-
-    assert policy(site, created.json()["uuid"]) == expected
 
 
 def test_create_through_the_api_of_shaken_fist(site):
