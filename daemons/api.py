@@ -149,6 +149,8 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         failures = _failed_logins(settings.redis_url, db)
         node_db = Database(settings.database_url, pool_size=sum(THREADS.values()))
         node_db.fault = db.fault
+        db.pin_format()
+        node_db.pin_format()
         authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
         app = create_app(context, authenticator, node_db, daemon.prepared)
         context.views.start()

@@ -59,6 +59,7 @@ def read_devices(settings: Settings, _: argparse.Namespace) -> dict[str, FenceDe
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     context = bootstrap.build(settings, daemon.environ)
     db = context.database
+    db.pin_format()  # the outage watch writes before the wait for the database
     client = connect(settings.redis_url)
     notify_file = read_notify_file(settings.notify_file)  # its problems become a condition: recovery must run anyway
     if not daemon.once:

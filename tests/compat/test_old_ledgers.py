@@ -21,6 +21,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
+from fleet.ledger.migrations.versions.r0036_one_release import RENAMED
 from fleet.ledger.nodes import abilities, outages
 from fleet.ledger.records import instances as instance_records
 from fleet.ledger.records.control_plane import leases
@@ -466,6 +467,9 @@ def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
             tables = set(inspect(db.engine).get_table_names()) - {"alembic_version"}
             before = {table: rows(db, f"SELECT * FROM {table}") for table in tables}
             run_alembic(db, revision)
+            for table, old_name, new_name in RENAMED if revision == "head" else ():
+                for row in before.get(table, ()):
+                    row[new_name] = row.pop(old_name)
             for table, old in before.items():
                 assert not list(differences(old, rows(db, f"SELECT * FROM {table}"), table))
             with db.engine.begin() as conn:

@@ -191,7 +191,7 @@ def test_both_passwords_work_during_a_rotation_and_only_with_verified_tls(server
     ("account", "sql"),
     [
         ("api", "DELETE FROM fleet.events"),
-        ("api", "UPDATE fleet.events SET done_by = ''"),
+        ("api", "UPDATE fleet.events SET actor = ''"),
         ("api", "UPDATE fleet.leases SET holder = ''"),
         ("api", "DROP TABLE fleet.charges"),
         ("api", "SET GLOBAL read_only = OFF"),

@@ -102,7 +102,7 @@ def take_two_nights(site):
             guest.keep_writing()  # these blocks are in no snapshot
         fleet.command(f"instance stop {STOPPED_GUEST} --force --wait")
         # The set of the first night is less than an hour old, so a timer would take it for tonight's.
-        fleet.sql("UPDATE summaries SET body = JSON_SET(body, '$.copied_at_us', 1) WHERE name = 'offsite'")
+        fleet.sql("UPDATE summaries SET content = JSON_SET(content, '$.copied_at_us', 1) WHERE name = 'offsite'")
         second.run(NIGHTLY)
         third.run(NIGHTLY)
     assert [(found["host"], found["snapshots"]) for found in sets_of(fleet)] == [(second.name, 5), (first.name, 3)]

@@ -259,7 +259,7 @@ def test_death_of_another_host_is_reported_soon(fleet, mailbox):
 def test_fence_devices_pass_their_daily_test(fleet):
     def results():
         return list(
-            map(json.loads, fleet.sql("SELECT body FROM summaries WHERE name LIKE 'fence-test/%'").splitlines())
+            map(json.loads, fleet.sql("SELECT content FROM summaries WHERE name LIKE 'fence-test/%'").splitlines())
         )
 
     wait_until(lambda: len(results()) == len(fleet.hosts), "each device is tested", 400, pause_seconds=5)

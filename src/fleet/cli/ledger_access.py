@@ -15,14 +15,19 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def open_database(config: Path | None) -> Iterator["Database"]:
-    """Open the database. Inside the block, log events go to the system log instead of the terminal."""
+def open_database(config: Path | None, *, any_format: bool = False) -> Iterator["Database"]:
+    """Open the database. Inside the block, log events go to the system log instead of the terminal.
+
+    Without `any_format`, each use of a ledger that has another format than this release raises `DatabaseUnavailable`.
+    """
     from fleet import telemetry
     from fleet.ledger.db.database import Database
 
     settings = settings_of(config, "DATABASE_URL")
     log = telemetry.system_log(settings.log_level, "fleet", telemetry.SYSTEM_LOG)
     with log, closing(Database(settings.database_url, pool_size=2)) as database:
+        if not any_format:
+            database.pin_format()
         yield database
 
 

@@ -353,7 +353,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
     with database.read() as conn:
         rows = Sql("SELECT key_hash, former_hash FROM namespace_keys WHERE namespace = :ns").run(conn, ns=name).all()
         hashes = [value for row in rows for value in row if value]
-        token_hash = str(Sql("SELECT token_hash FROM nodes WHERE name = :n").run(conn, n=node).scalar())
+        token_hash = str(Sql("SELECT token_digest FROM nodes WHERE name = :n").run(conn, n=node).scalar())
     database.close()
     assert len(hashes) >= 3
     assert token_hash.startswith("sha256$")
@@ -374,7 +374,7 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
         for what, secret in hidden.items()
         for place, text in texts.items()
         if (secret in text or json.dumps(secret)[1:-1] in text)
-        and (what, place) != ("the token's hash", "nodes.token_hash")
+        and (what, place) != ("the token's hash", "nodes.token_digest")
     ]
     assert found == []
 

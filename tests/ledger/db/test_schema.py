@@ -50,7 +50,7 @@ def test_migrated_schema_equals_fresh_one(ledger_url: str, start: str) -> None:
 
 def test_each_revision_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     db = Database(f"sqlite:///{tmp_path}/ledger.db")
-    with caplog.at_level(logging.INFO, "alembic"):
+    with caplog.at_level(logging.INFO, "fleet.ledger.migrations"):
         migrate.migrate(db)
     db.close()
 
@@ -175,7 +175,7 @@ def test_migration_backfills_event_actors(ledger_url: str, monkeypatch: pytest.M
 
     assert [event.event_id for event in events.search(db, EventFilter(by="ci/"), newest_first=False).events] == [7, 19]
     with db.read() as conn:
-        found = conn.exec_driver_sql("SELECT done_by FROM events ORDER BY id").scalars().all()
+        found = conn.exec_driver_sql("SELECT actor FROM events ORDER BY id").scalars().all()
     assert found == ["ci/one", None, None, None, "ci/two", "é" * 255]
     db.close()
 

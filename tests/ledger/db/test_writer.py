@@ -394,7 +394,7 @@ def test_member_that_is_behind_confirms_no_right(cluster, ledger, monkeypatch, r
     with closing(Database(cluster.url(name))) as db, behind.connect() as blocker:
         check(db)
         blocker.query("FLUSH TABLES WITH READ LOCK")
-        other.sql("UPDATE leases SET number = number + 1", database=name)
+        other.sql("UPDATE leases SET generation = generation + 1", database=name)
         assert leases._LEADERS.number.scalar(db, name=right) == lease.number
         with pytest.raises(DatabaseUnavailable):
             check(db)

@@ -12,9 +12,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations import online
 from fleet.model.errors import DatabaseUnavailable
-from fleet.services.base.daemon import schema_ready
 from tests.support.databases.reflected_schema import reflected
-from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import rows
 from tests.support.scale.sizes import sized
 
 
@@ -64,19 +63,3 @@ def test_migration_gives_way_to_an_open_transaction(db: Database, monkeypatch: p
         migrate.migrate(db)
 
     assert migrate.current(db) == migrate.head()
-
-
-def test_daemons_wait_for_the_migration(sqlite_ledger_url: str) -> None:
-    with closing(Database(sqlite_ledger_url)) as db:
-        execute(db, "UPDATE alembic_version SET version_num = 'r0009'")
-        with pytest.raises(DatabaseUnavailable, match=r"r0009.*fleet ctl migrate-db"):
-            schema_ready(db)
-
-
-def test_newer_schema_is_accepted_and_kept(sqlite_ledger_url: str) -> None:
-    with closing(Database(sqlite_ledger_url)) as db:
-        execute(db, "UPDATE alembic_version SET version_num = 'r9999'")
-        migrate.migrate(db)
-        schema_ready(db)
-
-        assert migrate.current(db) == "r9999"

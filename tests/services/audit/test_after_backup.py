@@ -76,7 +76,7 @@ def test_old_copy_does_not_start_after_a_load_by_hand(rig):
     for name in ("n1", "n2"):
         rig.as_node(name).call(guests.report_worker, name, Abilities(version="1"))
     loading.stamp(rig.db)
-    execute(rig.db, "UPDATE summaries SET updated_at = 1, body = JSON_OBJECT('table_created_at_us', 0)")
+    execute(rig.db, "UPDATE summaries SET updated_at = 1, content = JSON_OBJECT('table_created_at_us', 0)")
 
     start = change_power(rig.context, guest.uuid, None, OperationKind.START).operation_id
     assert rig.carry_out(start) == WorkResult.WAITS

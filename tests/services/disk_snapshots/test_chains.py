@@ -104,11 +104,11 @@ def test_trouble_in_a_chain_means_a_full_copy_of_that_disk(site: Outage, guest: 
 def test_older_control_host_stops_increments_and_the_deletion_of_parents(site: Outage, guest: Guest) -> None:
     base = guest.take()
     guest.take()
-    marker = rows(site.db, "SELECT mark FROM snapshot_hosts")[0]["mark"][::-1]
+    marker = rows(site.db, "SELECT marker FROM snapshot_hosts")[0]["marker"][::-1]
     (store_of(site).folder / "hosts" / marker).touch()
     execute(
         site.db,
-        f"INSERT INTO snapshot_hosts (mark, host, seen_at) SELECT '{marker}', 'old', seen_at FROM snapshot_hosts",
+        f"INSERT INTO snapshot_hosts (marker, host, seen_at) SELECT '{marker}', 'old', seen_at FROM snapshot_hosts",
     )
 
     full = guest.take()

@@ -93,7 +93,7 @@ def test_interrupted_request_is_repeated_with_all_guests(site, monkeypatch, tran
 
 
 def test_node_comes_back_closed_and_without_its_token(site):
-    execute(site.db, "UPDATE nodes SET token_hash = 'old'")
+    execute(site.db, "UPDATE nodes SET token_digest = 'old'")
     remove(site)
 
     for _ in range(2):
@@ -102,7 +102,7 @@ def test_node_comes_back_closed_and_without_its_token(site):
     node = node_registry.get(site.db, "a")
     assert (node.state, node.scheduling, node.row.used.instances) == ("missing", "cordoned", 1)
     with site.db.read() as conn:
-        assert conn.exec_driver_sql("SELECT token_hash FROM nodes WHERE name = 'a'").scalar() == ""
+        assert conn.exec_driver_sql("SELECT token_digest FROM nodes WHERE name = 'a'").scalar() == ""
 
 
 @pytest.mark.parametrize("is_counted", [False, True])

@@ -130,7 +130,7 @@ def _copy_rows(cursor: Cursor, copies: int, token: str) -> None:
         return
     token_hash = f"CONCAT('sha256$', SHA2(REPLACE('{token}', '{ORIGINAL}', {NAME}), 256))"
     for table, own in COPIED.items():
-        changed = {**IN_ALL_TABLES, "token_hash": token_hash, **own}
+        changed = {**IN_ALL_TABLES, "token_digest": token_hash, **own}
         cursor.execute(COLUMNS, (table,))
         columns = [name for (name,) in cursor.fetchall()]
         listed = ", ".join(f"`{name}`" for name in columns)

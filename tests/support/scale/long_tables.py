@@ -58,7 +58,7 @@ TABLES = {
         "object_id": f"ELT(1 + seq % 4, '{INSTANCE}', '{NODE}', '{TENANT}', '{INSTANCE}')",
         "at": "seq",
         "message": "IF(seq <= 4, 'rare', 'common')",
-        "done_by": "IF(seq <= 4, 'rare/key', 'common/key')",
+        "actor": "IF(seq <= 4, 'rare/key', 'common/key')",
     },
     "tasks": {
         "id": UUID,

@@ -101,7 +101,7 @@ def migrate_db(cli: CliContext, config: Config = None) -> None:
     from fleet.ledger.checks import address_list
     from fleet.ledger.db import migrate
 
-    with open_database(config) as database:
+    with open_database(config, any_format=True) as database:
         before = migrate.current(database)
         if before is not None and before < migrate.head() and database.is_galera():
             note("on Galera, the whole ledger waits while a table changes; guests keep running")
@@ -122,7 +122,7 @@ def hand_over_writer(
     """Make another member of the Galera cluster the writer, before you stop the present one."""
     from fleet.ledger.db.handover import hand_over
 
-    with open_database(config) as database:
+    with open_database(config, any_format=True) as database:
         cli.output.record(hand_over(database, from_host)._asdict())
 
 
@@ -370,7 +370,7 @@ def backup(
 
     key_file = Path(settings_of(config).admin_key_file)
     now = datetime.now(UTC)
-    with open_database(config) as database:
+    with open_database(config, any_format=True) as database:
         path = backups.take(database, folder, admin_key_file=key_file, host=platform.node(), now=now, keep=keep)
     cli.output.record({"archive": str(path)})
 
@@ -388,7 +388,7 @@ def load_backup(
 
     if not stopped:
         raise Misused("this replaces the whole database", "stop all daemons, then add --daemons-stopped")
-    with open_database(config) as database:
+    with open_database(config, any_format=True) as database:
         manifest = backups.load(database, archive, Path(settings_of(config).admin_key_file))
         rows = discard_open_work(database, operator())
     cli.output.text(f"loaded the backup that {manifest.host} took at {manifest.taken_at}")

@@ -21,7 +21,7 @@ NOTABLE_NODES = Sql(f"""
         AND (INSTR(m.metrics, '{DISK_PATH}') > 0 OR INSTR(m.metrics, '{SECURITY_UPDATES}') > 0
             OR ABS(JSON_EXTRACT(m.metrics, '$.{CLOCK}') - m.sample_at / 1e6) > {SKEW_ENDS_SECONDS})
 """)
-REPORTS = Sql("SELECT body, updated_at FROM summaries WHERE name LIKE :pattern AND updated_at > {now} - :age_us")
+REPORTS = Sql("SELECT content, updated_at FROM summaries WHERE name LIKE :pattern AND updated_at > {now} - :age_us")
 DATA_FOLDER = Sql("SELECT @@datadir")
 
 
@@ -39,7 +39,7 @@ def notable(db: Database) -> list[HostHealth]:
             host = replace(host, skew_seconds=None)
         hosts.append(host)
     for row in REPORTS.all(db, pattern=f"{_PREFIX}%", age_us=REPORT_SECONDS_MAX * 1_000_000):
-        body = json.loads(row["body"])
+        body = json.loads(row["content"])
         hosts.append(health_of(body["host"], body["metrics"], row["updated_at"]))
     return hosts
 

@@ -3,6 +3,7 @@
 Reads use autocommit, so no reader stays in an old snapshot. Writes use READ COMMITTED. Connections open on first use.
 """
 
+import math
 import os
 import random
 import sqlite3
@@ -19,7 +20,7 @@ from sqlalchemy import Connection, Engine, NullPool, create_engine, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-from fleet.ledger.db import writer
+from fleet.ledger.db import ledger_format, writer
 from fleet.ledger.db.database_servers import Servers
 from fleet.ledger.db.driver_errors import DISK_FULL, Trouble, WouldWaitForRoom, classify, redact, unavailable
 from fleet.model.errors import DatabaseUnavailable
@@ -32,6 +33,7 @@ UNIT_BACKOFF_SECONDS = 0.005
 UNIT_SECONDS_MAX = 8.0  # no attempt starts later: four timeouts in a row would outlast the caller
 SQLITE_WAIT_SECONDS = 5
 POOL_WAIT_SECONDS = 5
+CONFIRM_FORMAT_SECONDS = 2.0  # far less than an upgrade takes
 
 COMMITTED = "fleet_committed"  # key in `Connection.info`: a batch has sent the COMMIT
 _AFTER_COMMIT = "fleet_after_commit"
@@ -60,6 +62,7 @@ class Database:
         # SQLite waits by polling, which starves late writers. A lock in the process is fair.
         self._sqlite_writer = threading.Lock()
         self.fault: Callable[[str], None] = lambda _point: None  # fault tests kill or pause the process here
+        self._confirm_format_at = math.inf
         _databases.add(self)
 
     def close(self, *, inherited: bool = False) -> None:
@@ -68,6 +71,16 @@ class Database:
         self._reads.dispose(close=not inherited)
         if inherited:
             self._sqlite_writer = threading.Lock()
+
+    def pin_format(self) -> None:
+        """From now on, refuse reads and writes while the ledger has another format than this release."""
+        self._confirm_format_at = -math.inf
+
+    def _confirm_format(self, conn: Connection) -> None:
+        now = time.clock_gettime(time.CLOCK_BOOTTIME)  # also runs while the host is suspended
+        if now >= self._confirm_format_at:
+            ledger_format.require_own(ledger_format.read(conn))
+            self._confirm_format_at = now + CONFIRM_FORMAT_SECONDS
 
     def is_galera(self) -> bool:
         with self.read() as conn:
@@ -120,6 +133,7 @@ class Database:
         try:
             with self._reads.connect() as conn:
                 try:
+                    self._confirm_format(conn)
                     yield conn
                 except DBAPIError as error:
                     redact(error)
@@ -207,6 +221,7 @@ class Database:
                 conn.begin()
             else:
                 self._servers.refuse_hanging_commit(conn)
+            self._confirm_format(conn)
             result = work(conn)
             committing = True
             if not conn.info[COMMITTED]:

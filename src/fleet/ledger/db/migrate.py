@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 
 import pymysql
-from sqlalchemy import Connection, inspect
+from sqlalchemy import Connection
 
-from fleet.ledger.db import writer
+from fleet.ledger.db import ledger_format, writer
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import unavailable
 from fleet.ledger.db.statements import Sql
@@ -29,7 +29,6 @@ LockCheck = Callable[[], None]
 # A named lock, because an empty database has no row to lock. Each wait is shorter than the read timeout.
 LOCK = Sql("SELECT GET_LOCK(CONCAT('fleet-migrate-', MD5(DATABASE())), 2)")
 UNLOCK = Sql("SELECT RELEASE_LOCK(CONCAT('fleet-migrate-', MD5(DATABASE())))")
-REVISION = Sql("SELECT version_num FROM alembic_version")
 # Also restores a deleted row; the reconciler then corrects its counters.
 CLUSTER_ROW = Sql("INSERT {ignore} INTO cluster_capacity (id, updated_at) VALUES (1, {now})")
 
@@ -37,23 +36,23 @@ CLUSTER_ROW = Sql("INSERT {ignore} INTO cluster_capacity (id, updated_at) VALUES
 def migrate(db: Database) -> None:
     """Bring the schema up to date. Safe to repeat, and to run in several processes at once."""
     with migration_lock(db) as require_lock:
-        if (current(db) or "") < head():  # after a rollback, the schema is newer than the code
+        if (current(db) or "") < head():
             run_alembic(db, "head", require_lock)
+        else:
+            ledger_format.require_own(current(db))
         db.unit(CLUSTER_ROW.run)
 
 
 def run_alembic(db: Database, revision: str, require_lock: LockCheck = lambda: None) -> None:
-    from alembic import command, config  # noqa: PLC0415
+    from fleet.ledger.migrations import runner  # noqa: PLC0415
 
-    settings = config.Config(attributes={"database": db, "require_lock": require_lock})
-    settings.set_main_option("script_location", str(MIGRATIONS))
-    command.upgrade(settings, revision)
+    runner.upgrade(db, revision, require_lock)
 
 
 def current(db: Database) -> str | None:
     """Return the revision of the schema, or None for an empty database."""
     with db.read() as conn:
-        return REVISION.scalar(conn) if inspect(conn).has_table("alembic_version") else None
+        return ledger_format.read(conn)
 
 
 def head() -> str:
@@ -97,7 +96,7 @@ def _require_writer(conn: Connection) -> None:
 
 @contextmanager
 def _file_lock(db: Database) -> Iterator[None]:
-    """SQLite's own lock comes too late: Alembic reads the revision before it writes."""
+    """SQLite's own lock comes too late: a migration reads the revision before it writes."""
     if db.url.database in {None, "", ":memory:"}:
         yield
         return

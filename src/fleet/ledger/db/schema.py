@@ -34,8 +34,12 @@ def table(name: str, *items: Any, since: int = 1) -> None:
     sa.Table(name, metadata, *items, info={"since": since}, **TABLE_OPTIONS)
 
 
-def column(name: str, kind: Any, default: Any = None, *, null: bool = False, since: int = 1, **options: Any) -> Any:
-    return sa.Column(name, kind, server_default=default, nullable=null, info={"since": since}, **options)
+def column(
+    name: str, kind: Any, default: Any = None, *, null: bool = False, since: int = 1, was: str = "", **options: Any
+) -> Any:
+    """`was` is the name with which a renamed column was created."""
+    info = {"since": since, "first_name": was or name}
+    return sa.Column(name, kind, server_default=default, nullable=null, info=info, **options)
 
 
 def amounts(prefix: str, names: Iterable[str] = CLUSTER_DIMENSIONS, since: int = 1) -> list[Any]:
@@ -66,7 +70,7 @@ table(
     column("state", String(16), "created"),
     column("scheduling", String(16), "enabled"),
     column("good_probes", Integer, "0"),  # successful write probes since the last failed one, or `SILENT_IN_ERROR`
-    column("token_hash", String(255), ""),
+    column("token_digest", String(255), "", was="token_hash"),
     column("registered_at", Moment),
     column("updated_at", Moment, index=True),
     column("worker", JSON, null=True, since=10),  # the worker's report on its hypervisor
@@ -91,6 +95,8 @@ table(
     column("healthy_since", Moment, null=True, since=33),
     column("failed_at", Moment, null=True, since=33),
     column("has_failed_twice", Boolean, "0", since=33),
+    column("daemon_release", String(64), null=True, since=36),  # this and the next: `nodes/releases.py`
+    column("refused_at", Moment, null=True, index=True, since=36),
 )
 
 table(
@@ -479,7 +485,7 @@ table(
 
 table(
     "snapshot_hosts",
-    column("mark", String(64), primary_key=True),  # the name of its file in SNAPSHOTS_PATH
+    column("marker", String(64), primary_key=True, was="mark"),  # the name of its file in SNAPSHOTS_PATH
     column("host", String(255)),
     column("seen_at", Moment),
     column("free_bytes", BigInteger, null=True, since=18),  # beyond that host's reservation
@@ -606,9 +612,9 @@ table(
     column("level", String(8), "info"),
     column("message", String(255)),
     column("payload", JSON),
-    column("done_by", String(255), null=True, since=9),  # a copy of the payload's `by`
+    column("actor", String(255), null=True, since=9, was="done_by"),  # a copy of the payload's `by`
     index("object_type", "object_id", "id"),
-    index("done_by", "id"),
+    sa.Index("ix_events_done_by_id", "actor", "id"),
 )
 
 table(
@@ -798,7 +804,7 @@ table(
 table(
     "summaries",  # what the reconciler has computed from the whole fleet (`records/control_plane/summaries.py`)
     column("name", String(64), primary_key=True),
-    column("body", JSON),
+    column("content", JSON, was="body"),
     column("updated_at", Moment),
     since=16,
 )
@@ -807,7 +813,7 @@ table(
     "leases",
     column("name", String(64), primary_key=True),
     column("holder", String(128), ""),
-    column("number", BigInteger, "0"),  # incremented for each new holder
+    column("generation", BigInteger, "0", was="number"),  # incremented for each new holder
     column("expires_at", Moment, "0"),
 )
 
@@ -815,7 +821,7 @@ table(
     "job_leases",  # like `leases`, for the API's account
     column("name", Name, primary_key=True),
     column("holder", String(255), ""),
-    column("number", BigInteger, "0"),
+    column("generation", BigInteger, "0", was="number"),
     column("expires_at", Moment, "0"),
     since=34,
 )

@@ -36,7 +36,7 @@ def _bare_copy(column: Column[Any]) -> Column[Any]:
     generated = [] if column.computed is None else [Computed(column.computed.sqltext, column.computed.persisted)]
     default = column.server_default
     return Column(
-        column.name,
+        column.info.get("first_name", column.name),
         column.type,
         *generated,
         primary_key=column.primary_key,

@@ -14,8 +14,8 @@ from fleet.ledger.records.control_plane import summaries
 
 _PREFIX: Final = "fence-test/"
 RESULTS = Sql("""
-    SELECT body, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries
-    WHERE name LIKE :pattern [AND INSTR(body, :field) > 0]
+    SELECT content, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries
+    WHERE name LIKE :pattern [AND INSTR(content, :field) > 0]
 """)
 CHECKED_SINCE = Sql("""
     SELECT 1 FROM fencings WHERE node = :node AND action = 'check' AND state = 'done' AND requested_by <> ''
@@ -40,7 +40,7 @@ def latest(source: Source, *, only_failed: bool = False) -> dict[str, FenceTest]
     """Return them by node. A failure that an operator's check has made up for reads as a success."""
     tests = {}
     for row in RESULTS.all(source, pattern=f"{_PREFIX}%", field='"failures"' if only_failed else None):
-        body = json.loads(row["body"])
+        body = json.loads(row["content"])
         node = body["node"]
         age_seconds = float(row["age_seconds"])
         if "problem" in body and not CHECKED_SINCE.first(source, node=node, since=row["updated_at"]):

@@ -53,13 +53,14 @@ UPDATE = Sql(f"UPDATE nodes SET {each('# = :#', DEFAULTS)}, updated_at = {{now}}
 # A removed node has no capacity row. It gets a new one with its first sample. `worker_since` stays, because a
 # charge that is older than it is never released by the comparison of the domains.
 REVIVE = Sql("""
-    UPDATE nodes SET state = 'created', scheduling = 'enabled', auto_cordoned = 0, token_hash = '', worker = NULL,
+    UPDATE nodes SET state = 'created', scheduling = 'enabled', auto_cordoned = 0, token_digest = '', worker = NULL,
         create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now},
         return_state = NULL, failed_at = NULL, has_failed_twice = 0
     WHERE id = :id AND state = 'deleted'
 """)
 REINSTATE = Sql("""
-    UPDATE nodes SET state = 'missing', scheduling = 'cordoned', auto_cordoned = 0, token_hash = '', updated_at = {now}
+    UPDATE nodes SET state = 'missing', scheduling = 'cordoned', auto_cordoned = 0, token_digest = '',
+        updated_at = {now}
     WHERE id = :id
 """)
 # compat(0.2.0): it leaves these rows when it removes a node.

@@ -12,9 +12,9 @@ from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
-READ = FreshSelect(f"SELECT token_hash, id {_FROM}")
-LOCK = Sql(f"SELECT token_hash, id, {{now}} AS now_us {_FROM} {{for_update}}")
-SET = Sql("UPDATE nodes SET token_hash = :token_hash WHERE id = :id")
+READ = FreshSelect(f"SELECT token_digest, id {_FROM}")
+LOCK = Sql(f"SELECT token_digest, id, {{now}} AS now_us {_FROM} {{for_update}}")
+SET = Sql("UPDATE nodes SET token_digest = :token_hash WHERE id = :id")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +27,7 @@ class NodeTokenView:
 def verify(db: Database, name: str, token_hash: str) -> int | None:
     """Return the node's id if this is the hash of its token."""
     node = READ.first(db, name=name)
-    return node["id"] if node and hmac.compare_digest(node["token_hash"] or "", token_hash) else None
+    return node["id"] if node and hmac.compare_digest(node["token_digest"] or "", token_hash) else None
 
 
 def store(
@@ -39,7 +39,7 @@ def store(
         if (node := LOCK.first(conn, name=name)) is None:
             return None
         SET.run(conn, id=node["id"], token_hash=token_hash)
-        events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_hash"])}, by=by)
+        events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_digest"])}, by=by)
         view = NodeTokenView(node=name, created_at_us=node["now_us"], expires_at_us=expires_at_us)
         idempotency.keep(conn, keyed, asdict(view))
         return view
@@ -53,10 +53,10 @@ def revoke(db: Database, name: str, *, by: str) -> bool | None:
     def work(conn: Connection) -> str | None:
         if (node := LOCK.first(conn, name=name)) is None:
             return None
-        if node["token_hash"]:
+        if node["token_digest"]:
             SET.run(conn, id=node["id"], token_hash="")
             events.record(conn, "node", name, "node token revoked", {}, by=by)
-        return str(node["token_hash"])
+        return str(node["token_digest"])
 
     revoked = db.unit_once(work, lambda conn, old_hash: LOCK.scalar(conn, name=name) != old_hash)
     return None if revoked is None else bool(revoked)

@@ -37,7 +37,7 @@ FACTS = Sql("""
         EXISTS (SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.requested_by <> ''
             AND (f.finished_at IS NULL OR f.finished_at > :outage_at)
             AND NOT (EXISTS (SELECT 1 FROM events e WHERE e.object_type = 'node' AND e.object_id = :name
-                    AND e.message = 'node scheduling changed' AND e.done_by IS NOT NULL AND e.at > f.finished_at
+                    AND e.message = 'node scheduling changed' AND e.actor IS NOT NULL AND e.at > f.finished_at
                     AND INSTR(JSON_EXTRACT(e.payload, '$.to'), 'enabled') > 0)
                 AND EXISTS (SELECT 1 FROM fencings later WHERE later.node = f.node AND later.outage_at = :outage_at
                     AND later.created_at > f.finished_at AND later.power_before = 'on'))

@@ -24,24 +24,24 @@ _RESERVED = {*_LOG_FIELDS, "object_type", "object_id"}
 _log = get_logger(__name__)
 
 INSERT = Insert("""
-    INSERT INTO events (object_type, object_id, at, level, message, payload, done_by)
-    VALUES (:object_type, :object_id, {now}, :level, :message, :payload, :done_by)
+    INSERT INTO events (object_type, object_id, at, level, message, payload, actor)
+    VALUES (:object_type, :object_id, {now}, :level, :message, :payload, :actor)
 """)
 LAST_BEFORE = Sql("SELECT id FROM events WHERE at < :at ORDER BY at DESC, id DESC LIMIT 1")
 FIRST_AFTER = Sql("SELECT id FROM events WHERE at > :at ORDER BY at, id LIMIT 1")
-NEXT_ACTOR = Sql("SELECT done_by FROM events WHERE done_by > :after AND done_by < :end ORDER BY done_by LIMIT 1")
+NEXT_ACTOR = Sql("SELECT actor FROM events WHERE actor > :after AND actor < :end ORDER BY actor LIMIT 1")
 LATEST_MESSAGE = Sql("""
     SELECT message FROM events WHERE object_type = :object_type AND object_id = :object_id AND message IN :among
     ORDER BY id DESC LIMIT 1
 """)
 # The rows that an index selects: one timeline, the events of one actor, or all.
 _SCOPE = """FROM events WHERE id >= :low AND id <= :high
-    [AND object_type = :scope_type AND object_id = :scope_id] [AND done_by = :actor]"""
+    [AND object_type = :scope_type AND object_id = :scope_id] [AND actor = :actor]"""
 _MATCHING = f"""
     SELECT id AS event_id, object_type, object_id, at, level, message, payload {_SCOPE}
         [AND object_type = :object_type] [AND object_id = :object_id] [AND level = :level]
         [AND message = :message] [AND INSTR(message, :message_prefix) = 1] [AND at >= :since] [AND at <= :until]
-        [AND done_by = :by] [AND INSTR(done_by, :by_prefix) = 1]
+        [AND actor = :by] [AND INSTR(actor, :by_prefix) = 1]
 """
 _ORDER = {True: "ORDER BY id DESC", False: "ORDER BY id"}  # by `newest_first`
 MATCHING = {newest: Sql(f"{_MATCHING} {order} LIMIT :limit") for newest, order in _ORDER.items()}
@@ -133,7 +133,7 @@ def record(
     """Write an event in the caller's transaction, and log it after the commit."""
     payload = {**payload, "by": by} if by else dict(payload)
     row = {"object_type": object_type, "object_id": object_id, "level": level, "message": message}
-    INSERT.into(target, row, payload=to_json(payload), done_by=by[:BY_CHARACTERS] or None)
+    INSERT.into(target, row, payload=to_json(payload), actor=by[:BY_CHARACTERS] or None)
     conn = target.connection if isinstance(target, Batch) else target
     after_commit(conn, partial(log_only, payload=payload, **row))
 

@@ -18,7 +18,8 @@ _TIME_IN_NAME: Final = "%Y%m%dT%H%M%SZ"
 def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: datetime, keep: int) -> Path:
     """Write an archive, and record that the ledger has a backup."""
     path = write(db, folder, admin_key_file=admin_key_file, host=host, now=now, keep=keep)
-    history.record_success(db, host, str(path))
+    if migrate.current(db) == migrate.head():  # this release writes to no ledger of another format
+        history.record_success(db, host, str(path))
     return path
 
 

@@ -86,6 +86,8 @@ class DaemonContext:
         return False
 
     def wait_for_database(self, database: "Database") -> bool:
+        """The daemon also refuses the ledger later, if its format changes."""
+        database.pin_format()
         return self.wait_for("the database", lambda: schema_ready(database))
 
 
@@ -109,15 +111,9 @@ def _check_redis_url(settings: Settings) -> None:
 
 
 def schema_ready(database: "Database") -> None:
-    from fleet.ledger.db import migrate  # noqa: PLC0415 - sf-resources starts sooner without the ledger
+    from fleet.ledger.db import ledger_format, migrate  # noqa: PLC0415 - sf-resources starts sooner without the ledger
 
-    revision = migrate.current(database)
-    if revision is None:
-        raise DatabaseUnavailable("the database has no tables yet; make them with `fleet ctl migrate-db`")
-    if revision < migrate.head():
-        raise DatabaseUnavailable(f"the ledger has format {revision}, not {migrate.head()}; run `fleet ctl migrate-db`")
-    if revision > migrate.head():  # normal during an upgrade
-        _log.warning("database.other_revision", found=revision, known=migrate.head())
+    ledger_format.require_own(migrate.current(database))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,7 +25,7 @@ SAMPLED = Sql("""
     FROM nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
 """)
 LOCK = Sql("""
-    INSERT INTO summaries (name, body, updated_at) VALUES (:name, JSON_OBJECT(), {now})
+    INSERT INTO summaries (name, content, updated_at) VALUES (:name, JSON_OBJECT(), {now})
     {or_update} updated_at = {now}
 """)
 

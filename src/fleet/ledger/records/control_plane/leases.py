@@ -21,7 +21,7 @@ AHEAD_US_MIN: Final = 1_000_000  # a stored time that is less far in the future 
 
 JOB: Final = "job:"  # begins the name of a lease in `job_leases`
 
-_OWN = "WHERE name = :name AND holder = :holder AND number = :number"
+_OWN = "WHERE name = :name AND holder = :holder AND generation = :number"
 _EXPIRY = "{now} + :seconds * 1000000"
 
 
@@ -29,17 +29,17 @@ class _Table:
     def __init__(self, table: str) -> None:
         self.create = Sql(f"INSERT {{ignore}} INTO {table} (name) VALUES (:name)")
         self.take = Sql(f"""
-            UPDATE {table} SET holder = :holder, number = number + 1, expires_at = {_EXPIRY}
+            UPDATE {table} SET holder = :holder, generation = generation + 1, expires_at = {_EXPIRY}
             WHERE name = :name AND expires_at <= {{now}}
         """)
-        self.number = Sql(f"SELECT number FROM {table} WHERE name = :name")
+        self.number = Sql(f"SELECT generation FROM {table} WHERE name = :name")
         self.holder = Sql(f"SELECT holder FROM {table} WHERE name = :name AND expires_at > {{now}}")
         self.left = Sql(f"SELECT expires_at - {{now}} AS left_us FROM {table} WHERE name = :name")
         self.shorten = Sql(f"UPDATE {table} SET expires_at = {{least}}(expires_at, {_EXPIRY}) WHERE name = :name")
         self.renew = Sql(f"UPDATE {table} SET expires_at = {_EXPIRY} {_OWN}")
         self.drop = Sql(f"UPDATE {table} SET expires_at = 0 {_OWN}")
         self.held = FreshSelect(
-            f"SELECT 1 FROM {table} WHERE name = :name AND number = :number AND expires_at > {{now}} {{share}}"
+            f"SELECT 1 FROM {table} WHERE name = :name AND generation = :number AND expires_at > {{now}} {{share}}"
         )
 
 

@@ -15,7 +15,7 @@ SILENT_SECONDS_MAX: Final = 3 * ANNOUNCE_SECONDS
 _HOLDER: Final = re.compile(r"(?P<host>.+):\d+:\w+")  # as in `DaemonContext.holder`
 _PREFIX: Final = "reconciler/"
 _NOTIFYING_PREFIX: Final = "notifying/"
-PRESENT = Sql("SELECT body FROM summaries WHERE name LIKE :pattern AND updated_at > {now} - :age_us")
+PRESENT = Sql("SELECT content FROM summaries WHERE name LIKE :pattern AND updated_at > {now} - :age_us")
 WITHDRAW = Sql("UPDATE summaries SET updated_at = 0 WHERE name = :name")
 
 

@@ -10,10 +10,12 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Record, Source, Sql, to_json
 
-GET = Sql("SELECT body, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries WHERE name = :name")
+GET = Sql("""
+    SELECT content AS body, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries WHERE name = :name
+""")
 STORE = Sql("""
-    INSERT INTO summaries (name, body, updated_at) VALUES (:name, :body, {now})
-    {or_update} body = :body, updated_at = {now}
+    INSERT INTO summaries (name, content, updated_at) VALUES (:name, :body, {now})
+    {or_update} content = :body, updated_at = {now}
 """)
 
 

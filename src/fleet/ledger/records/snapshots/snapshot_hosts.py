@@ -4,15 +4,15 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 
 ANNOUNCE = Sql("""
-    INSERT INTO snapshot_hosts (mark, host, free_bytes, seen_at, knows_chains_at)
-    VALUES (:mark, :host, :free_bytes, {now}, {now})
+    INSERT INTO snapshot_hosts (marker, host, free_bytes, seen_at, knows_chains_at)
+    VALUES (:marker, :host, :free_bytes, {now}, {now})
     {or_update} free_bytes = :free_bytes, seen_at = {now}, knows_chains_at = {now}
 """)
 WITHOUT_CHAINS = Sql("""
     SELECT host FROM snapshot_hosts WHERE seen_at > {now} - :age_us AND COALESCE(knows_chains_at, 0) <> seen_at
     ORDER BY host
 """)
-RECENT = Sql("SELECT mark, host FROM snapshot_hosts WHERE seen_at > {now} - :age_us ORDER BY host")
+RECENT = Sql("SELECT marker, host FROM snapshot_hosts WHERE seen_at > {now} - :age_us ORDER BY host")
 FREE_BYTES = Sql("""
     SELECT host, MIN(free_bytes) AS free_bytes FROM snapshot_hosts
     WHERE seen_at > {now} - :age_us AND free_bytes IS NOT NULL GROUP BY host
@@ -21,12 +21,12 @@ FORGET = Sql("DELETE FROM snapshot_hosts WHERE seen_at <= {now} - :age_us")
 
 
 def announce(db: Database, marker: str, host: str, free_bytes: int) -> None:
-    db.unit(lambda conn: ANNOUNCE.run(conn, mark=marker, host=host, free_bytes=free_bytes))
+    db.unit(lambda conn: ANNOUNCE.run(conn, marker=marker, host=host, free_bytes=free_bytes))
 
 
 def recent(db: Database, seconds: int) -> dict[str, str]:
     """Return the names of the hosts by their markers."""
-    return {row["mark"]: row["host"] for row in RECENT.all(db, age_us=seconds * 1_000_000)}
+    return {row["marker"]: row["host"] for row in RECENT.all(db, age_us=seconds * 1_000_000)}
 
 
 def without_chains(db: Database, seconds: int) -> list[str]:
