@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.network.filters import change_filters
 from fleet.hypervisor.libvirt.rate_limits import change_limits
-from fleet.hypervisor.libvirt.xml.domain import metadata_in, record_metadata
+from fleet.hypervisor.libvirt.xml.domain import metadata_in, with_record
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in
 from fleet.model.domain import DomainRecord
@@ -32,7 +32,7 @@ def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
     for flags, own_metadata in copies.items():
         change_limits(domain, definitions[flags], flags, limits, had_network_rate=had_network_rate)
         change_filters(lib, domain, flags, record.request)
-        metadata = {**(own_metadata or any_metadata), **record_metadata(record)}
+        metadata = with_record(own_metadata or any_metadata, record)
         # Each write wakes the guest watcher, which would repeat a failing one without a pause.
         if metadata == own_metadata:
             continue

@@ -8,7 +8,7 @@ from typing import Final
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.disk_rules import asleep
-from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
+from fleet.model.disks import ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.sizes import GuestSizes, Size, live_size
@@ -16,22 +16,16 @@ from fleet.model.stored_request import without_fields
 from fleet.model.virtual_hardware import without_empty_end
 
 FORMAT: Final = 1
-# compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
-_FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-_DETAILS: Final = (
-    "rss_kb",
-    "free_page_reporting",
-    "stopped_by",
-    "adopted",
-    "hypervisor_name",
-    "request",
-    "image_sha256",
-    "pci_addresses",
+# What the file keeps of a domain. The driver derives the other fields, or they do not apply to a simulated guest.
+_FIELDS: Final = (
+    *("uuid", "name", "hypervisor_name", "owned", "adopted", "state", "stopped_by", "paused_by"),
+    *("vcpus", "memory_mb", "rss_kb", "free_page_reporting"),
+    *("disk_gb", "disk_occupied_mb", "pool", "data_disks", "detached_disks", "disk_ids", "image_sha256"),
+    *("gpu_uuids", "pci_addresses", "hardware", "allowed_cpus", "present_hardware"),
+    *("request", "revision", "protected", "user_data_sha256"),
 )
-# compat(0.1.0): it would likewise reject these in the details.
-_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
-_HARDWARE: Final = ("hardware", "allowed_cpus")  # compat(0.2.0): it would reject these in the records too
-_DISKS: Final = ("data_disks", "detached_disks")  # likewise
+# stored(0.5.0): its files spread the fields of a domain over these sections, by uuid.
+_OLD_SECTIONS: Final = ("details", "records", "hardware", "disks", "identities", "root_pools", "devices")
 
 
 @dataclass(slots=True)
@@ -116,32 +110,7 @@ class SimulatedState:
 
 def write_state(path: Path, state: SimulatedState) -> None:
     domains = [{name: getattr(domain, name) for name in _FIELDS} for domain in state.domains.values()]
-    details = {uuid: {name: getattr(domain, name) for name in _DETAILS} for uuid, domain in state.domains.items()}
-    content = {"format": FORMAT, "calls": state.calls, "domains": domains, "details": details}
-    content["records"] = {
-        uuid: {name: getattr(domain, name) for name in _RECORD} for uuid, domain in state.domains.items()
-    }
-    content["hardware"] = {
-        uuid: {"hardware": asdict(domain.hardware), "allowed_cpus": domain.allowed_cpus}
-        for uuid, domain in state.domains.items()
-        if domain.hardware or domain.allowed_cpus
-    }
-    content["disks"] = {
-        uuid: {name: getattr(domain, name) for name in _DISKS}
-        for uuid, domain in state.domains.items()
-        if domain.data_disks
-    }
-    content["identities"] = {  # compat(0.3.0): it would reject this field in the sections that it knows
-        uuid: {"disk_ids": domain.disk_ids} for uuid, domain in state.domains.items() if domain.data_disks
-    }
-    content["root_pools"] = {
-        uuid: {"pool": domain.pool} for uuid, domain in state.domains.items() if domain.pool != DEFAULT_POOL
-    }
-    content["devices"] = {
-        uuid: {"present_hardware": domain.present_hardware}
-        for uuid, domain in state.domains.items()
-        if domain.present_hardware
-    }
+    content = {"format": FORMAT, "calls": state.calls, "domains": domains}
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
     content["resets"] = {uuid: reset_id for uuid, reset_id in state.resets.items() if uuid in state.domains}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
@@ -160,7 +129,7 @@ def read_state(path: Path) -> SimulatedState:
             content = json.loads(path.read_bytes())
             if content["format"] == FORMAT:
                 entries = content["domains"]
-                for section in ("details", "records", "hardware", "disks", "identities", "root_pools", "devices"):
+                for section in _OLD_SECTIONS:
                     additions = dict(content.get(section, {}))
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}

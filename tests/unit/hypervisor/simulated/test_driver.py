@@ -249,6 +249,29 @@ def test_file_is_plain_json(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "n1.json").read_text())["domains"][0]["name"] == "vm1"
 
 
+def test_file_of_0_5_0_keeps_the_fields_of_its_sections_when_it_is_written_again(tmp_path: Path) -> None:
+    entry = {"uuid": "i1", "name": "vm1", "state": "running", "vcpus": 1, "memory_mb": 256, "disk_gb": 5, "owned": True}
+    sections = {
+        "details": {"i1": {"image_sha256": "ab"}},
+        "records": {"i1": {"revision": 7}},
+        "hardware": {"i1": {"allowed_cpus": "0-3"}},
+        "disks": {"i1": {"data_disks": [{"name": "data", "size_gb": 2, "pool": "bulk"}]}},
+        "identities": {"i1": {"disk_ids": {"data": "x"}}},
+        "root_pools": {"i1": {"pool": "fast"}},
+        "devices": {"i1": {"present_hardware": {"tpm": True}}},
+    }
+    (tmp_path / "n1.json").write_text(json.dumps({"format": 1, "calls": {}, "domains": [entry], **sections}))
+
+    simulated_hypervisor(tmp_path, "n1").create(a_spec(2))
+
+    written = json.loads((tmp_path / "n1.json").read_text())
+    assert written.keys().isdisjoint(sections)
+    domain, _ = simulated_hypervisor(tmp_path, "n1").domains()
+    assert (domain.image_sha256, domain.revision, domain.allowed_cpus, domain.pool) == ("ab", 7, "0-3", "fast")
+    assert [(disk.name, disk.size_gb, disk.pool) for disk in domain.data_disks] == [("data", 2, "bulk")]
+    assert (domain.disk_ids, domain.present_hardware) == ({"data": "x"}, {"tpm": True})
+
+
 def test_crossing_migrations_all_complete(tmp_path: Path) -> None:
     nodes = {name: simulated_hypervisor(tmp_path, name) for name in ("n1", "n2")}
     uuids = {name: [f"{name}-{number}" for number in range(20)] for name in nodes}

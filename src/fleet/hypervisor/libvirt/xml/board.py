@@ -1,6 +1,6 @@
 """What only newer guests have (`model/board.py`): one socket, and a generation id.
 
-Only the live definition has the topology. compat(0.4.0): its resize would leave a stored one with the old vCPUs.
+Only the live definition has the topology. Each start derives it from the vCPUs, so a resize need not maintain it.
 """
 
 import json

@@ -42,7 +42,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
 )
 from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
-from fleet.hypervisor.libvirt.xml.revision import revision_in, revision_metadata
+from fleet.hypervisor.libvirt.xml.revision import EXACT_REVISION, revision_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
@@ -228,17 +228,22 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
 
 
 def record_metadata(record: DomainRecord) -> dict[str, str]:
-    """compat(0.1.0): it refuses unknown fields in `request`, so each newer value has an attribute of its own."""
     metadata = {
         "name": record.name,
         "request": json.dumps(record.request),
-        **revision_metadata(record),
+        "revision": "" if record.revision is None else str(record.revision),
         "protected": "yes" if record.protected else "no",
         "user_data_sha256": record.user_data_sha256,
     }
     if record.disk_ids is not None:
         metadata["disk_ids"] = json.dumps(record.disk_ids)
     return metadata
+
+
+def with_record(metadata: Mapping[str, str], record: DomainRecord) -> dict[str, str]:
+    """Return a domain's metadata with a new record. A remaining `EXACT_REVISION` could pass for a later revision."""
+    kept = {name: value for name, value in metadata.items() if name != EXACT_REVISION}
+    return kept | record_metadata(record)
 
 
 def metadata_in(xml: str) -> dict[str, str]:
