@@ -18,8 +18,6 @@ from fleet.model.subnet import Subnet
 
 NAMESPACES_MAX: Final = 1000
 EXCLUSIONS_MAX: Final = 64
-# compat(0.4.0): it refuses a record that has one of these, so they are stored only while they are set.
-NEWER_FIELDS: Final = frozenset({"second_subnet", "second_gateway", "second_range", "exclude"})
 
 
 def _name(text: str) -> str:
@@ -149,9 +147,6 @@ class ClusterNetwork(StrictModel):
             lacking = info.data.get("subnet") if text else info.data["second_subnet"]
             raise ValueError(f"the subnet {lacking} needs a range too, because a guest gets an address of both")
         return text
-
-    def stored(self) -> str:
-        return self.model_dump_json(exclude={name for name in NEWER_FIELDS if not getattr(self, name)})
 
     @cached_property
     def subnets(self) -> tuple[Subnet, ...]:

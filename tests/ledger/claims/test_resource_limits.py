@@ -131,4 +131,4 @@ def test_update_changes_only_what_it_names(db):
     assert claim_grants.change(db, claim, {"cpus": 50}).limit_resources == {"gbit": 5, "licence": 2}
     assert claim_grants.change(db, claim, {}, resources={"licence": 1}).code == "claim_below_usage"
     assert claim_grants.change(db, claim, {}, resources={"licence": None}).limit_resources == {"gbit": 5}
-    assert "limit_resources" not in claim_grants.change(db, claim, {}, resources={"gbit": None}).as_dict()
+    assert claim_grants.change(db, claim, {}, resources={"gbit": None}).limit_resources == {}

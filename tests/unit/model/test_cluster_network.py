@@ -1,5 +1,3 @@
-import json
-
 import pytest
 
 from fleet.model.cluster_network import ClusterNetwork
@@ -57,9 +55,3 @@ def test_exclusions_have_one_spelling():
     network = BARE.changed({"exclude": ["192.0.2.9 - 192.0.2.12", "192.0.2.5-192.0.2.5", "192.0.2.5"]})
 
     assert network.exclude == ["192.0.2.9-192.0.2.12", "192.0.2.5"]
-
-
-def test_record_without_newer_settings_is_stored_as_0_4_0_reads_it():
-    known = {"name", "node_network", "subnet", "gateway", "dns", "range", "namespaces", "filter"}
-
-    assert json.loads(BARE.stored()).keys() == known

@@ -5,7 +5,7 @@ cluster paid for its namespace. A charge that is being admitted at that moment f
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, Final, Literal, TypeAlias
 
@@ -144,7 +144,7 @@ def grant(
             raise _GrantRollback(lambda _db: ClaimRefused("not_found"))
         claim = view_of(conn, claim_charges.READ.one(conn, uuid=uuid))
         if keyed is not None:
-            idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, claim.as_dict()))
+            idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, asdict(claim)))
         request = {
             "claim": uuid,
             **columns_of(limit=limits),

@@ -1,8 +1,8 @@
 """Reads of claims. An expired claim reads as active until it is folded, because it holds its capacity until then."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, dataclass, field
-from typing import Any, Final, Self
+from dataclasses import dataclass, field
+from typing import Final, Self
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.claims import resource_limits
@@ -13,7 +13,7 @@ from fleet.ledger.records import events
 from fleet.model.resources import Amounts
 from fleet.model.timestamps import iso
 
-# The `expires_at` of a claim that never expires: 9999-01-01. compat(0.1.0): it would take a NULL for an ended claim.
+# The `expires_at` of a claim that never expires: 9999-01-01. Unlike NULL, it needs no case in any comparison.
 NEVER_US: Final = 253_370_764_800_000_000
 
 _CLAIMS = """
@@ -53,11 +53,6 @@ class ClaimView:
     @property
     def expires_at(self) -> str | None:
         return expiry_text(self.expires_at_us)
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the stored answer to a create. compat(0.2.0): it replays this too, and accepts no further field."""
-        left_out = {"expired"} if self.limit_resources else {"expired", "limit_resources", "used_resources"}
-        return {name: value for name, value in asdict(self).items() if name not in left_out}
 
     @classmethod
     def from_dict(cls, form: Record) -> Self:

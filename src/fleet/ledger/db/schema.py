@@ -123,7 +123,7 @@ table(
     column("sample_at", Moment),
     column("updated_at", Moment, index=True),
     column("guest_loads", Blob, null=True, since=22),  # the latest figures of its guests (`model/load.py`)
-    column("guest_loads_at", Moment, null=True, since=22),  # compat(0.2.0): its samples leave old figures in place
+    column("guest_loads_at", Moment, null=True, since=22),  # when the node measured them
 )
 
 table(

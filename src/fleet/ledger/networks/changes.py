@@ -34,7 +34,7 @@ def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *,
         namespaces.TOUCH.run(conn, name=SYSTEM)  # one at a time: no key keeps a name apart from all node networks
         _require_distinct(network, list(records.load(conn).values()))
         second_names.require_none(conn, None, network)
-        INSERT.run(conn, node_network=network.node_network, name=network.name, definition=network.stored())
+        INSERT.run(conn, node_network=network.node_network, name=network.name, definition=network.model_dump_json())
         present = list(members.of(conn, network)) if network.range or network.exclude else []
         _require_excludable(None, network, present)
         _hold_known(conn, network, present)
@@ -63,7 +63,7 @@ def update(db: Database, name: str, changes: Mapping[str, Any], *, by: str = "")
             _require_kept(conn, old, new, present)
             _hold_known(conn, new, present)
         if changed:
-            UPDATE.run(conn, node_network=new.node_network, definition=new.stored())
+            UPDATE.run(conn, node_network=new.node_network, definition=new.model_dump_json())
             payload = {"name": name, "old": {field: before[field] for field in changed}, "new": changed}
             events.record(conn, "cluster", "cluster", "network updated", payload, by=by)
         if changes_addresses:

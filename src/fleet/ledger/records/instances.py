@@ -472,7 +472,7 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     if wanted.data_disks is not None:
         patch["data_disks"] = as_stored(wanted.data_disks) or None
     if wanted.pool is not None:
-        patch["pool"] = None if wanted.pool == DEFAULT_POOL else wanted.pool  # compat(0.3.0): it refuses the field
+        patch["pool"] = None if wanted.pool == DEFAULT_POOL else wanted.pool  # a request stores no default
     if wanted.cdroms is not None:
         patch["cdroms"] = list(wanted.cdroms) or None
         patch["virtual_hardware"] = {"drives": True}

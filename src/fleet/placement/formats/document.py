@@ -17,7 +17,7 @@ from fleet.model import pressure, storage_pools
 from fleet.model.body_problems import problems_of
 from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.cluster_network import NEWER_FIELDS, ClusterNetwork
+from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
@@ -38,8 +38,8 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
 CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
-NETWORK_ACCESS = ("closed_networks", "absent_default")  # compat(0.3.0): it refuses an offer that has them
-ONLY_IF_SET = (*NETWORK_ACCESS, "same_bridge")  # compat(0.4.0): likewise
+ONLY_IF_SET: Final = ("closed_networks", "absent_default", "same_bridge")  # of an offer; few nodes have them
+UNUSED_BY_STAGES: Final = ("second_subnet", "second_gateway", "second_range", "exclude")  # of a cluster network
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
 COUNTERS: Final = (*LEDGER[:11], "sleepy_memory_mb")
@@ -320,9 +320,8 @@ def with_networks(config: ClusterConfig, networks: Iterable[ClusterNetwork]) -> 
 
 
 def networks_form(config: ClusterConfig) -> list[dict[str, Any]]:
-    """compat(0.4.0): it must read stored decisions after a rollback, and no stage needs the newer fields."""
     return [
-        network.model_dump(exclude=set(NEWER_FIELDS), exclude_defaults=True) for network in config.networks.values()
+        network.model_dump(exclude=set(UNUSED_BY_STAGES), exclude_defaults=True) for network in config.networks.values()
     ]
 
 

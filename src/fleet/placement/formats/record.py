@@ -132,22 +132,12 @@ def encode_base(view: ClusterView) -> bytes:
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
     node_index = frame.nodes
     attributes = [document.nonempty(one, document.ATTRIBUTES) for one in node_index.attributes]
-    offers = [asdict(offer) for offer in node_index.offers]
-    # compat(0.1.0): it refuses an offer with unknown fields.
-    features = [offer.pop("features") for offer in offers]
-    user_networks = [offer.pop("user_networks") for offer in offers]
-    cpu_features = [offer.pop("cpu_features") for offer in offers]
-    same_bridge = [offer.pop("same_bridge") for offer in offers]
-    access = [{name: offer.pop(name) for name in document.NETWORK_ACCESS} for offer in offers]
     header = {
         "now_us": frame.now_us,
         "config": frame.config.to_mapping(),
         "names": node_index.names,
         "traits": [[at, form] for at, form in enumerate(attributes) if form],
-        "offers": offers,
-        "features": features,
-        "user_networks": user_networks,
-        "cpu_features": cpu_features,
+        "offers": [asdict(offer) for offer in node_index.offers],
         "offering": [[at, node_index.offers[one.offer]] for at, one in enumerate(node_index.attributes) if one.offer],
         "storage_problems": [
             [at, text] for at, one in enumerate(node_index.attributes) if (text := one.storage_problem)
@@ -158,10 +148,6 @@ def encode_base(view: ClusterView) -> bytes:
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],
     }
-    if any(names for form in access for names in form.values()):
-        header["network_access"] = access
-    if any(same_bridge):
-        header["same_bridge"] = same_bridge
     if frame.config.networks:
         header["networks"] = document.networks_form(frame.config)
     if offline := [[at, node.offline_pools] for at, node in enumerate(node_index.attributes) if node.offline_pools]:
@@ -334,17 +320,7 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = NodeAttributes(**form)
     for at, form in header.get("gpus", []):
         gpus[at] = inventory_of(form)
-    offers = [Offer(**{name: tuple(names) for name, names in form.items()}) for form in header.get("offers", [])]
-    for code, features in enumerate(header.get("features", [])):
-        offers[code] = replace(offers[code], features=tuple(features))
-    for code, networks in enumerate(header.get("user_networks", [])):
-        offers[code] = replace(offers[code], user_networks=tuple(networks))
-    for code, features in enumerate(header.get("cpu_features", [])):
-        offers[code] = replace(offers[code], cpu_features=tuple(features))
-    for code, groups in enumerate(header.get("same_bridge", [])):
-        offers[code] = replace(offers[code], same_bridge=tuple(groups))
-    for code, form in enumerate(header.get("network_access", [])):
-        offers[code] = replace(offers[code], **{name: tuple(names) for name, names in form.items()})
+    offers = _offers_in(header)
     for at, code in header.get("offering", []):
         attributes[at] = replace(attributes[at], offer=offers[code])
     for at, problem in header.get("storage_problems", []):
@@ -524,3 +500,14 @@ def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
 def _fits_columns(one: InstanceRecord, node_index: NodeIndex) -> bool:
     bare = InstanceRecord(one.uuid, one.namespace, one.node, one.incoming_node, one.tags, rules=one.rules)
     return one == bare and all(node in node_index.index for node in one.nodes()) and bool(_UUID.fullmatch(one.uuid))
+
+
+def _offers_in(header: Mapping[str, Any]) -> list[Offer]:
+    forms = [dict(form) for form in header.get("offers", [])]
+    # stored(0.5.0): its bases have these fields of the offers in lists of their own.
+    for name in ("features", "user_networks", "cpu_features", "same_bridge"):
+        for code, values in enumerate(header.get(name, [])):
+            forms[code][name] = values
+    for code, access in enumerate(header.get("network_access", [])):
+        forms[code] |= access
+    return [Offer.reported(form) for form in forms]

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from fleet.model.node import Offer
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import COLUMN_MAX, LEDGER, UNKNOWN, UNLIMITED
 from fleet.placement.formats import record
@@ -204,6 +205,30 @@ def test_base_of_another_version_is_read_by_column_name() -> None:
 
     assert set(matrix[0].tolist()) == {UNKNOWN}
     assert matrix[1].tolist() == view.frame.ledger[1].tolist()
+
+
+def test_offers_of_0_5_0_are_read_from_their_separate_lists() -> None:
+    header = {
+        "offers": [{"networks": ["lan", "nat"], "machines": ["q35"], "cpu_models": []}],
+        "features": [["uefi"]],
+        "user_networks": [["nat"]],
+        "cpu_features": [["avx"]],
+        "same_bridge": [["lan,old"]],
+        "network_access": [{"closed_networks": ["lan"], "absent_default": ["prod"]}],
+    }
+
+    assert record._offers_in(header) == [
+        Offer(
+            networks=("lan", "nat"),
+            machines=("q35",),
+            features=("uefi",),
+            user_networks=("nat",),
+            cpu_features=("avx",),
+            closed_networks=("lan",),
+            absent_default=("prod",),
+            same_bridge=("lan,old",),
+        )
+    ]
 
 
 def test_replay_uses_the_reservations_of_the_deciding_process():

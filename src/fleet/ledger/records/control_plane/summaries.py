@@ -21,7 +21,7 @@ STORE = Sql("""
 
 class Subject(StrEnum):
     NODES = "nodes"  # the sums of the overview
-    CUSTOM_RESOURCES = "custom_resources"  # compat(0.2.0): it cannot read NODES with a further field
+    CUSTOM_RESOURCES = "custom_resources"  # the sums of each resource, also for the overview
     NODE_TROUBLES = "node_troubles"
     GUEST_TROUBLES = "guest_troubles"
     EXCEEDED_LIMITS = "exceeded_limits"

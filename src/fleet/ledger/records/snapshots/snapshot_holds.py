@@ -7,7 +7,8 @@
 
 A hold is taken under the lock of a ready snapshot, whose own holds keep its ancestors meanwhile.
 
-compat(0.4.0): it knows no holds. So a held row is `pinned`, and a CHECK keeps such a row from the state `deleted`.
+That lock is the write of `pinned`. A CHECK keeps a pinned row from the state `deleted`, so the database itself refuses
+to delete a held snapshot.
 """
 
 from collections.abc import Collection
