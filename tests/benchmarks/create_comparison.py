@@ -1,7 +1,7 @@
 """`POST /instances` beside the bare HTTP program, a larger fleet, creates with rules and the peer, in rotating order.
 
-A variant has 1,000 nodes without workers. Like the bare program, it speaks plain HTTP and logs no line for a create,
-unless its name says otherwise.
+A variant has 1,000 nodes without workers. Like the bare program, it speaks plain HTTP and logs no line for a create.
+Only the variants on a `ProductionSite` have TLS and the default log level; the comparison with the peer uses those.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import statistics
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,14 +35,15 @@ from tests.benchmarks.peer import (
     TURNS_PER_ROUND,
     against_peer,
     by_round,
+    compared_releases,
     in_rotation,
-    peer_release,
+    placing_sites,
 )
-from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
+from tests.benchmarks.stage import ProcessorTime, Stage, forget_instances, serving, stage, token_of
 from tests.servers import MariaDBServer
 from tests.support.ledger.gpu_setup import card
-from tests.support.scale import large_fleet
-from tests.support.scale.production_site import production_site
+from tests.support.programs.releases import TODAY
+from tests.support.scale.production_site import ProductionSite
 
 LARGE = "fleet with 5,000 nodes"
 BARE = "bare HTTP"
@@ -102,7 +104,7 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
         port, processes = stack.enter_context(bare_program(built))
         variants = {
             FLEET: start(stack, built, 1000),
-            PRODUCTION: _start_as_in_production(stack),
+            PRODUCTION: on_site(stack.enter_context(placing_sites([TODAY], 1000))[FLEET]),
             BARE: Variant(port, ["-"], processes),
         }
         measured = in_turns(server, variants, CLIENTS, pace)
@@ -209,14 +211,11 @@ def _share(measured: dict[str, Measured], name: str, other: str, at_least: float
 def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
     """One client measures a create alone; more clients measure batches."""
     figures: list[Figure] = []
-    peer = peer_release()
-    if peer is None:
+    releases = compared_releases()
+    if len(releases) == 1:
         return []
-    with ExitStack() as stack:
-        started = {
-            name: start(stack, stack.enter_context(stage(server)), 1000, command, tenants=TENANTS)
-            for name, command in ((FLEET, ()), (PEER, peer.daemon("api")))
-        }
+    with placing_sites(releases, 1000) as sites:
+        started = {name: on_site(sites[name], TENANTS) for name in (FLEET, PEER)}
         equal = {name: replace(variant, tokens=variant.tokens[:1]) for name, variant in started.items()}
         unequal = {name: replace(variant, bodies=mixed) for name, variant in started.items()}
         apart = {name: replace(variant, bodies=_apart(None)) for name, variant in equal.items()}
@@ -235,11 +234,9 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
     return figures
 
 
-def start(
-    stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = (), *, tenants: Sequence[str] = ()
-) -> Variant:
+def start(stack: ExitStack, built: Stage, nodes: int, *, tenants: Sequence[str] = ()) -> Variant:
     built.grow(nodes)
-    plane = stack.enter_context(built.service(api_command=api_command))
+    plane = stack.enter_context(built.service())
     return variant_of(plane, built, tenants)
 
 
@@ -247,7 +244,7 @@ def variant_of(plane: LocalControlPlane, built: Stage, tenants: Sequence[str]) -
     """Create the namespaces of the tenants. Without tenants, the admin makes the creates."""
     processes = [*serving(plane), psutil.Process(plane.processes.children["redis"].pid)]
     tokens = [_token_of_new(plane, namespace) for namespace in tenants] or [token_of(plane.client())]
-    return Variant(port=plane.port, tokens=tokens, processes=processes, reset=built.forget_instances)
+    return Variant(port=plane.port, tokens=tokens, processes=processes, reset=partial(forget_instances, built.database))
 
 
 def _token_of_new(plane: LocalControlPlane, namespace: str) -> str:
@@ -257,16 +254,19 @@ def _token_of_new(plane: LocalControlPlane, namespace: str) -> str:
     return token_of(Client(plane.url, namespace, key))
 
 
-def _start_as_in_production(stack: ExitStack) -> Variant:
-    site = stack.enter_context(production_site())
-    large_fleet.build(site, 1000, guests=0)
-    cluster_config.store(site.database, "NODE_METRICS_MAX_AGE_SECONDS", "900")  # the nodes have no daemons
-    site.start_api()
+def on_site(site: ProductionSite, tenants: Sequence[str] = ()) -> Variant:
+    """The tenants are namespaces of `large_fleet`. Without tenants, the admin makes the creates."""
+    with site.client() as admin:
+        keys = {namespace: admin.keys.create(namespace, "bench").key for namespace in tenants}
+    clients = [Client(site.urls[0], namespace, key, site.certificate) for namespace, key in keys.items()]
+    servers = site.servers()
     return Variant(
         port=site.ports[0],
-        tokens=[token_of(site.client())],
-        processes=[process for server in site.servers().values() for process in server],
+        tokens=[token_of(client) for client in clients or [site.client()]],
+        processes=[*servers["API"], *servers["Redis"]],
+        reset=partial(forget_instances, site.database),
         certificate=site.certificate,
+        own_server=site.mariadb,
     )
 
 

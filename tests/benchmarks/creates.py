@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 
 import psutil
 
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Load, drive, joined
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, by_round, costs_and_ratio, in_rotation
-from tests.benchmarks.readiness import ready_daemon
-from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
+from tests.benchmarks.peer import FLEET, TURNS_PER_ROUND, by_round, costs_and_ratio, in_rotation, placing_sites
+from tests.benchmarks.stage import Stage, token_of
 from tests.benchmarks.stage import stage as new_stage
 from tests.servers import MariaDBServer, free_port, wait_until
 from tests.support.programs.releases import Release
 from tests.support.races.batch_races import oversold_storage_trials, oversold_trials
+from tests.support.scale.production_site import ProductionSite
 
 CLIENTS = 16
 RACE_TRIALS = 1000
 STOP_SECONDS_MAX = 10
 WARM_SECONDS = 1.5
-TURN_WARM_SECONDS = 0.25  # an API first reads what the other has changed
+TURN_WARM_SECONDS = 0.25  # an API's view has aged during the other's turn
 Pace = tuple[int, float]
 """Rounds, and seconds of each."""
 
@@ -43,39 +43,37 @@ def races(server: MariaDBServer) -> list[Figure]:
     ]
 
 
-def one_client(stage: Stage, pace: Pace, peer: Release | None) -> list[Figure]:
-    """Measure the p50 of an uncontended create and the worker's memory afterwards. The peer shares the ledger."""
+def one_client(releases: Sequence[Release], nodes: int, pace: Pace) -> list[Figure]:
+    """Measure the p50 of an uncontended create and the worker's memory afterwards."""
     rounds, seconds = pace
-    with ExitStack() as stack:
-        plane = stack.enter_context(stage.service())
-        token = token_of(plane.client())
-        ports = {FLEET: plane.port}
-        if peer:
-            ports[PEER] = free_port()
-            command = [*peer.daemon("api"), "--config", str(plane.state / "config")]
-            stack.enter_context(ready_daemon(command, os.environ | {"FLEET_API_PORT": str(ports[PEER])}))
-        for port in ports.values():
-            drive(port, token, clients=CLIENTS, seconds=WARM_SECONDS)
+    with placing_sites(releases, nodes) as sites:
+        drivers = {name: driver_of(site) for name, site in sites.items()}
+        for drive_site in drivers.values():
+            drive_site(clients=CLIENTS, seconds=WARM_SECONDS)
         turns = defaultdict(list)
-        for name in in_rotation(list(ports), rounds * TURNS_PER_ROUND):
-            load = drive(ports[name], token, clients=1, seconds=seconds / TURNS_PER_ROUND, warm_s=TURN_WARM_SECONDS)
-            turns[name].append(load)
-        memory = worker_rss_mb(plane)
+        for name in in_rotation(list(drivers), rounds * TURNS_PER_ROUND):
+            turns[name].append(drivers[name](clients=1, seconds=seconds / TURNS_PER_ROUND, warm_s=TURN_WARM_SECONDS))
+        memory_mb = max(process.memory_info().rss for process in sites[FLEET].servers()["API"]) / 1_000_000
     medians_ms = {}
     for name, own in turns.items():
         loads = [joined(of_round) for of_round in by_round(own)]
         assert all(load.times for load in loads), f"{name} created nothing in a round: {joined(own)}"
         medians_ms[name] = [load.percentile_ms(50) for load in loads]
     return [
-        *costs_and_ratio(f"create, {stage.nodes:,} nodes, one client, p50", medians_ms, "ms"),
+        *costs_and_ratio(f"create, {nodes:,} nodes, one client, p50", medians_ms, "ms"),
         Figure(
-            name=f"memory of an API worker, {stage.nodes:,} nodes",
-            value=memory,
+            name=f"memory of an API worker, {nodes:,} nodes",
+            value=memory_mb,
             unit="MB",
-            below=250 if stage.nodes >= 10_000 else None,
+            below=250 if nodes >= 10_000 else None,
             detail="resident, after creates",
         ),
     ]
+
+
+def driver_of(site: ProductionSite) -> Callable[..., Load]:
+    """Return `drive` for the admin of a site."""
+    return partial(drive, site.ports[0], token_of(site.client()), certificate=site.certificate)
 
 
 def profiled(stage: Stage, seconds: float) -> Load:

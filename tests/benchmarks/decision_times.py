@@ -1,4 +1,4 @@
-"""Generated fleets, and the times of decisions on them. The peer runs this module too."""
+"""Generated fleets, and the times of decisions on them. The peer runs its own version of this module."""
 
 from __future__ import annotations
 

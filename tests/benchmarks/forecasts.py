@@ -5,15 +5,14 @@ import time
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import samples
-from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.sample import SampleIn
 from fleet.services.fencing.recovery_forecast import Forecaster, pause_after
 from tests.benchmarks.figures import Figure
+from tests.benchmarks.ledger_steps import fill_up
 from tests.benchmarks.node_sample import METRICS
 from tests.benchmarks.stage import Stage, stage
-from tests.benchmarks.survival import fill_up
 from tests.servers import MariaDBServer
 from tests.support.ledger.fleet_setup import rows
 
@@ -26,9 +25,8 @@ def measure(server: MariaDBServer) -> list[Figure]:
     with stage(server) as built:
         for key, value in SETTINGS.items():
             cluster_config.store(built.database, key, value)
-        namespaces.ensure(built.database, "shop")
         built.grow(NODES)
-        fill_up(built, 0.7, 0.1)
+        fill_up(built.database, 0.7, 0.1)
         guests = len(rows(built.database, "SELECT 1 FROM charges"))
         context = bootstrap.with_parts(load_settings(None, {}), built.database, lambda _wake_up: None, {})
         forecaster = Forecaster(context, {name: FenceDevice("unused", {}) for name in built.names})

@@ -55,7 +55,7 @@ def counting(releases: Sequence[Release], schedule: Schedule) -> Iterator[Callab
         yield list
         return
     with ExitStack() as stack:
-        nodes = [stack.enter_context(site_with_node(release, packages)) for release in releases]
+        nodes = [stack.enter_context(site_with_guests(release, packages)) for release in releases]
         counter = stack.enter_context(ThreadPoolExecutor(1))
         is_abandoned = Event()
         stack.callback(is_abandoned.set)
@@ -100,17 +100,23 @@ def _daemons(host: LibvirtHost) -> list[psutil.Process]:
 
 
 @contextmanager
-def site_with_node(release: Release, packages: Path) -> Iterator[SiteWithNode]:
-    """Yield once the node runs `GUESTS` guests."""
+def site_with_node(release: Release, packages: Path, api_command: Sequence[str] = ()) -> Iterator[SiteWithNode]:
+    """The node's files are in the host's folder."""
     with production_site(release) as site, ExitStack() as stack:
-        site.start_api()
+        site.start_api(command=api_command)
         site.start_reconciler()
         admin = stack.enter_context(closing(site.client()))
         admin.request("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
         admin.request("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"})  # the machine may be busy
         admin.request("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
         node = Node(1, NODE, admin.request("POST", f"/nodes/{NODE}/token")["token"], "libvirt")
+        state = site.folder / NODE
+        state.mkdir(mode=0o700)
+        for name in ("instances", "blobs"):
+            (state / name).mkdir()
         own = {
+            "INSTANCES_PATH": str(state / "instances"),
+            "BLOBS_PATH": str(state / "blobs"),
             "LIBVIRT_URI": machine.uri(NODE),
             "NODE_NETWORKS": NETWORKS,
             "NODE_CPU_RESERVATION_THREADS": "1",
@@ -120,11 +126,18 @@ def site_with_node(release: Release, packages: Path) -> Iterator[SiteWithNode]:
         site.configure_nodes([node], own)
         trust = ("env", f"SSL_CERT_FILE={site.certificate}")
         services = {
-            site.folder / f"log/sf-{name}.log": [*trust, *release.daemon(name), "--config", str(site.node_config(node))]
+            state / f"sf-{name}.log": [*trust, *release.daemon(name), "--config", str(site.node_config(node))]
             for name in DAEMONS
         }
-        host = LibvirtHost(packages, site.folder / NODE, services)
+        host = LibvirtHost(packages, state, services)
         stack.callback(host.stop)
+        yield SiteWithNode(site, host, admin)
+
+
+@contextmanager
+def site_with_guests(release: Release, packages: Path) -> Iterator[SiteWithNode]:
+    """Yield once the node runs `GUESTS` guests."""
+    with site_with_node(release, packages) as (site, host, admin):
         guests.register_boot_sector(admin, site.folder)
         for _ in range(GUESTS):
             site.processes.wait_until(

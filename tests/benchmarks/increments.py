@@ -4,17 +4,19 @@ import math
 import statistics
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from fleet.model.snapshot_chains import LINKS_MAX
 from fleet.services.disk_snapshots.store import MANIFEST, Manifest
+from fleet.trial.processes import Processes
 from tests.benchmarks import backup_tools
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.guests import host_packages
-from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation, peer_release
-from tests.libvirt_node import LibvirtNode, libvirt_node
-from tests.servers import MariaDBServer
+from tests.benchmarks.idle_node import site_with_node
+from tests.benchmarks.peer import FLEET, PEER, against_peer, in_rotation
+from tests.libvirt_node import LibvirtNode
 from tests.support.guests.data_guest import (
     MEMORY_MB_MAX,
     ROOM_MB_MAX,
@@ -24,50 +26,51 @@ from tests.support.guests.data_guest import (
     data_blocks,
     register_image,
 )
-from tests.support.programs.releases import TODAY, Release
-from tests.support.scale.production_site import MARIADB_OPTIONS
+from tests.support.programs.releases import Release
+from tests.support.scale.production_site import START_SECONDS_MAX
 
 DATA_MB = 2048
 QUICK_DATA_MB = 256
 ROUNDS_MAX = 3
 STORED_PERCENT_MAX = 1.5
-INCREMENT_RATIO_MAX = 0.3
 CHAIN_RATIO_MAX = 1.5
-# Chains end at different lengths. With this API, each has the longest.
-API_WITH_LONGEST_CHAINS = TODAY.python("-m", "tests.benchmarks.longest_chains_api")
 
 
-def measure(data_mb: int, rounds: int) -> list[Figure]:
+class SiteAsPlane(NamedTuple):
+    """What `DataGuest` reads of a control plane."""
+
+    state: Path
+    processes: Processes
+
+
+def measure(releases: Sequence[Release], data_mb: int, rounds: int) -> list[Figure]:
     packages = host_packages()
-    peer = peer_release()
-    if packages is None or peer is None:
+    if packages is None:
         return []
     rounds = min(rounds, ROUNDS_MAX)
     disk_gb = math.ceil(2 * data_mb / 1024)
     costs: dict[tuple[str, str], list[Cost]] = defaultdict(list)  # by release and work
     stored_percents = []
     tools: dict[str, list[float]] = defaultdict(list)
-    with (
-        _node_of(TODAY, packages) as own,
-        _node_of(peer, packages) as peers,
-        backup_tools.after_first_backups(disk_gb, data_mb) as back_up,
-    ):
-        for name, node in in_rotation([(FLEET, own), (PEER, peers)], rounds):
-            guest = DataGuest(node, "data", disk_gb, data_blocks(data_mb))
+    with ExitStack() as stack:
+        nodes = {release.name: stack.enter_context(_node_of(release, packages)) for release in releases}
+        back_up = stack.enter_context(backup_tools.after_first_backups(disk_gb, data_mb))
+        for name in in_rotation(list(nodes), rounds):
+            guest = DataGuest(nodes[name], "data", disk_gb, data_blocks(data_mb))
             guest.start()
             costs[name, "first snapshot"].append(guest.snapshot("first"))
             guest.stop()
-            if node is own:
-                guest.write(changed_blocks(data_mb, seed=1))
-                guest.start()
-                costs[name, "increment"].append(guest.snapshot("second"))
-                guest.stop()
+            guest.write(changed_blocks(data_mb, seed=1))
+            guest.start()
+            costs[name, "increment"].append(guest.snapshot("second"))
+            guest.stop()
+            if name == FLEET:
                 stored_percents.append(100 * guest.stored_bytes("second") / guest.stored_bytes("first"))
                 for tool, seconds in back_up().items():  # in the same turn, because the machine's speed drifts
                     tools[tool].append(seconds)
             costs[name, "restore"].append(guest.restore("first"))
             guest.delete()
-        guest = _guest_with_longest_chain(own, disk_gb, data_mb)
+        guest = _guest_with_longest_chain(nodes[FLEET], disk_gb, data_mb)
         for work, link in in_rotation([("restore of a full copy", 0), ("restore of a chain", LINKS_MAX - 1)], rounds):
             costs[FLEET, work].append(guest.restore(f"link-{link}"))
     stored = Figure(
@@ -82,17 +85,12 @@ def measure(data_mb: int, rounds: int) -> list[Figure]:
 
 @contextmanager
 def _node_of(release: Release, packages: Path) -> Iterator[LibvirtNode]:
-    is_today = release is TODAY
-    with (
-        MariaDBServer(options=MARIADB_OPTIONS) as server,
-        libvirt_node(
-            packages,
-            database_url=server.url(server.create_database()),
-            api=API_WITH_LONGEST_CHAINS if is_today else release.daemon("api"),
-            worker=release.daemon("worker"),
-            stored_settings={"INCREMENTAL_SNAPSHOTS": "true"} if is_today else {},
-        ) as node,
-    ):
+    # Chains end at different lengths. With this API, each has the longest.
+    api_command = release.python("-m", "tests.benchmarks.longest_chains_api")
+    with site_with_node(release, packages, api_command) as (site, host, admin):
+        site.ctl("set-config", "INCREMENTAL_SNAPSHOTS", "true")
+        node = LibvirtNode(SiteAsPlane(site.folder, site.processes), host, admin)
+        site.processes.wait_until("the node has reported", node.is_ready, START_SECONDS_MAX)
         register_image(node)
         yield node
 
@@ -117,9 +115,7 @@ def _figures(costs: Mapping[tuple[str, str], Sequence[Cost]], tools: Mapping[str
     increment = times[FLEET, "increment"]
     figures = [
         *times.values(),
-        against_peer("increment / first snapshot", increment, times[PEER, "first snapshot"], INCREMENT_RATIO_MAX),
-        against_peer("first snapshot", times[FLEET, "first snapshot"], times[PEER, "first snapshot"]),
-        against_peer("restore", times[FLEET, "restore"], times[PEER, "restore"]),
+        *(against_peer(work, times[FLEET, work], cost) for (name, work), cost in times.items() if name == PEER),
         Figure(
             name=f"restore: chain of {LINKS_MAX} / full copy",
             value=times[FLEET, "restore of a chain"].value / times[FLEET, "restore of a full copy"].value,

@@ -1,4 +1,4 @@
-"""One plan for an uneven fleet. The peer runs this module too."""
+"""One plan for an uneven fleet. The peer runs its own version of this module."""
 
 import time
 from functools import cache

@@ -14,7 +14,6 @@ import os
 import platform
 import pstats
 import sys
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC, datetime
@@ -63,10 +62,9 @@ from tests.benchmarks import (
 )
 from tests.benchmarks.figures import Figure, show
 from tests.benchmarks.others import Others
-from tests.benchmarks.peer import peer_release
-from tests.benchmarks.stage import Stage, stage
+from tests.benchmarks.peer import compared_releases
+from tests.benchmarks.stage import stage
 from tests.servers import MariaDBServer
-from tests.support.programs.releases import TODAY, Release
 from tests.support.scale.production_site import MARIADB_OPTIONS
 
 NAMES = (
@@ -120,7 +118,7 @@ NAMES = (
     "creates-5000",
     "creates-10000",
 )
-ON_GROWING_FLEET = {"creates-1000", "reconcile", "creates-5000", "creates-10000"}
+ONE_CLIENT_NODES = {"creates-1000": 1000, "creates-5000": 5000, "creates-10000": 10_000}
 PROFILE_SECONDS = 6.0
 PROFILE_LINES = 35
 CREATE_COMPARISONS = {
@@ -157,11 +155,11 @@ class Bench:
     def run(self) -> None:
         self._without_servers()
         if "starts" in self._only:
-            self._measure(lambda: starts.measure(self._releases(), self._pace[0]))
+            self._measure(lambda: starts.measure(compared_releases(), self._pace[0]))
         if "guests" in self._only:
             self._guests()
         if "unwatched-guests" in self._only:
-            self._measure(lambda: unwatched_guests.measure(self._releases(), self._pace[0]))
+            self._measure(lambda: unwatched_guests.measure(compared_releases(), self._pace[0]))
         if "attach" in self._only:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "screen" in self._only:
@@ -171,7 +169,7 @@ class Bench:
         if "snapshots" in self._only:
             self._snapshots()
         if "increments" in self._only:
-            self._measure(partial(increments.measure, self._data_mb, self._pace[0]))
+            self._measure(lambda: increments.measure(compared_releases(), self._data_mb, self._pace[0]))
         if "import" in self._only:
             self._measure(partial(imports.import_of_ova, self._pace[0]))
         if "disk-move" in self._only:
@@ -184,12 +182,12 @@ class Bench:
         if "whole-create" in self._only:
             self._whole_creates()
         if "views" in self._only:
-            self._measure(lambda: views.measure(peer_release(), self._pace[0]))
+            self._measure(lambda: views.measure(compared_releases(), self._pace[0]))
         if "metrics" in self._only:
-            self._measure(lambda: views.metrics(peer_release(), self._pace[0]))
+            self._measure(lambda: views.metrics(compared_releases(), self._pace[0]))
         if "growth" in self._only:
             self._measure(growth.measure)
-            self._measure(lambda: growth.of_idle_fleet(self._releases()))
+            self._measure(lambda: growth.of_idle_fleet(compared_releases()))
         self._on_shared_server()
 
     def _on_shared_server(self) -> None:
@@ -203,14 +201,17 @@ class Bench:
                 self._measure(lambda: creates.races(server))
             if "drain" in self._only:
                 self._measure(lambda: drains.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
-            if set(self._only) & ON_GROWING_FLEET:
-                with stage(server, self._profile) as built:
-                    self._on(built)
+            if "reconcile" in self._only:
+                self._measure(lambda: reconcile_passes.reconcile_pass(compared_releases(), self._pace[0]))
+            for name, nodes in ONE_CLIENT_NODES.items():
+                if name in self._only:
+                    self._measure(partial(creates.one_client, compared_releases(), nodes, self._pace))
+                    self._profile_creates(server, nodes)
 
     def _without_servers(self) -> None:
         if "decide" in self._only:
-            self._measure(lambda: decisions.decide_alone(self._releases(), self._pace[0]))
-            self._measure(lambda: decisions.gpu_stage(self._releases(), self._pace[0]))
+            self._measure(lambda: decisions.decide_alone(compared_releases(), self._pace[0]))
+            self._measure(lambda: decisions.gpu_stage(compared_releases(), self._pace[0]))
         if "decide-resources" in self._only:
             self._measure(lambda: decisions.with_custom_resources(self._pace[0]))
         if "decide-hardware" in self._only:
@@ -218,7 +219,7 @@ class Bench:
         if "keep-room" in self._only:
             self._measure(keep_room.beside_best_fit)
         if "rebalance" in self._only:
-            self._measure(lambda: rebalances.planner(self._releases(), self._pace[0]))
+            self._measure(lambda: rebalances.planner(compared_releases(), self._pace[0]))
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
             self._measure(rebalances.mixed_spreads)
@@ -228,10 +229,6 @@ class Bench:
         if "survive" in self._only:
             self._measure(survival.filled_fleets)
 
-    def _releases(self) -> list[Release]:
-        peer = peer_release()
-        return [TODAY, peer] if peer else [TODAY]
-
     def _idle(self) -> None:
         """The calls of the idle node are counted while the idle fleet is measured."""
         is_quick = self._pace[0] == 1
@@ -239,11 +236,11 @@ class Bench:
             counted = None
             if "idle-node" in self._only:
                 counted = stack.enter_context(
-                    idle_node.counting(self._releases(), idle_node.QUICK if is_quick else idle_node.WHOLE)
+                    idle_node.counting(compared_releases(), idle_node.QUICK if is_quick else idle_node.WHOLE)
                 )
             if "idle-fleet" in self._only:
                 self._measure(
-                    lambda: idle_fleet.measure(self._releases(), idle_fleet.QUICK if is_quick else idle_fleet.WHOLE)
+                    lambda: idle_fleet.measure(compared_releases(), idle_fleet.QUICK if is_quick else idle_fleet.WHOLE)
                 )
             if counted:
                 self._measure(counted)
@@ -252,7 +249,7 @@ class Bench:
 
     def _whole_creates(self) -> None:
         if self._profile is None:
-            self._measure(lambda: whole_creates.measure(self._releases(), self._pace[0]))
+            self._measure(lambda: whole_creates.measure(compared_releases(), self._pace[0]))
         else:
             output = self._profile / "api-whole-create.pstats"
             whole_creates.profile(output)
@@ -279,26 +276,6 @@ class Bench:
             if node is not None:
                 self._measure(partial(migrations.three_local_disks, node, data_mb, rounds))
 
-    def _on(self, built: Stage) -> None:
-        self._grow(built, 1000)
-        if "creates-1000" in self._only:
-            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
-            self._profiled(built)
-        if "reconcile" in self._only:
-            self._measure(lambda: reconcile_passes.reconcile_pass(built, self._releases(), self._pace[0]))
-        if "creates-5000" in self._only:
-            self._grow(built, 5000)
-            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
-        if "creates-10000" in self._only:
-            self._grow(built, 10_000)
-            self._measure(lambda: creates.one_client(built, self._pace, peer_release()))
-            self._profiled(built)
-
-    def _grow(self, built: Stage, nodes: int) -> None:
-        started = time.monotonic()
-        built.grow(nodes)
-        self._console.print(f"  {nodes:,} nodes registered and measured in {time.monotonic() - started:.0f} s")
-
     def _measure(self, measurement: Callable[[], list[Figure]]) -> None:
         others = Others()
         found = measurement()
@@ -309,11 +286,13 @@ class Bench:
             noise = f"(others {figure.others_percent:.0f} %)"
             self._console.print(f"  {figure.name}: {figure.shown} {figure.unit} {figure.bar} {verdict} {noise}")
 
-    def _profiled(self, built: Stage) -> None:
+    def _profile_creates(self, server: MariaDBServer, nodes: int) -> None:
         if self._profile is None:
             return
-        creates.profiled(built, PROFILE_SECONDS)
-        _print_profile(self._profile / f"api-{built.nodes}-nodes.pstats")
+        with stage(server, self._profile) as built:
+            built.grow(nodes)
+            creates.profiled(built, PROFILE_SECONDS)
+        _print_profile(self._profile / f"api-{nodes}-nodes.pstats")
 
 
 def _print_profile(file: Path) -> None:

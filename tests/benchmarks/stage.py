@@ -62,33 +62,15 @@ class Stage:
         fresh = [SampleIn(name, metrics, hardware=self.hardware.get(name)) for name in self.names]
         samples.publish(self.database, fresh, config)
 
-    def forget_instances(self) -> None:
-        """Empty the nodes, so that a faster variant does not meet a fuller fleet in its next round."""
-        used = ("used_cpus", "used_memory_mb", "used_disk_gb")
-        of_nodes = (*used, "used_instances", "pending_memory_mb", "pending_disk_gb", "expected_demand")
-        tables = ("charges", "instances", "instance_addresses", "operations", "decisions", "events")
-        statements = [f"TRUNCATE {table}" for table in tables]
-        statements += [
-            "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
-            "UPDATE node_resources SET used = 0, updated_at = {now} WHERE used > 0",
-            "UPDATE storages SET used_disk_gb = 0, pending_disk_gb = 0, updated_at = {now}",
-            "UPDATE namespace_claims SET " + ", ".join(f"{name} = 0" for name in used),
-            "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),
-        ]
-        self.database.unit(lambda conn: [Sql(statement).run(conn) for statement in statements])
-
     @contextlib.contextmanager
-    def service(
-        self, *, workers: bool = False, reconciler: bool = False, profiled: str = "", api_command: tuple[str, ...] = ()
-    ) -> Iterator[LocalControlPlane]:
-        """Start the API with two workers, its queue and any requested extras."""
+    def service(self, profiled: str = "") -> Iterator[LocalControlPlane]:
+        """Start the API with two workers, and its queue."""
         plane = LocalControlPlane(
             state=self.folder / "state",
             database_url=self.database_url,
-            workers=workers,
-            reconciler=reconciler,
+            workers=False,
+            reconciler=False,
             log_level="warning",
-            api_command=api_command,
         )
         if self.profile is not None and profiled:
             output = self.profile / f"{profiled}.pstats"
@@ -113,6 +95,22 @@ def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]
             database.close()
 
 
+def forget_instances(database: Database) -> None:
+    """Empty the nodes, so that a faster variant does not meet a fuller fleet in its next round."""
+    used = ("used_cpus", "used_memory_mb", "used_disk_gb")
+    of_nodes = (*used, "used_instances", "pending_memory_mb", "pending_disk_gb", "expected_demand")
+    tables = ("charges", "instances", "instance_addresses", "operations", "decisions", "events")
+    statements = [f"TRUNCATE {table}" for table in tables]
+    statements += [
+        "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
+        "UPDATE node_resources SET used = 0, updated_at = {now} WHERE used > 0",
+        "UPDATE storages SET used_disk_gb = 0, pending_disk_gb = 0, updated_at = {now}",
+        "UPDATE namespace_claims SET " + ", ".join(f"{name} = 0" for name in used),
+        "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),
+    ]
+    database.unit(lambda conn: [Sql(statement).run(conn) for statement in statements])
+
+
 def token_of(client: Client) -> str:
     with client:
         return client.token()
@@ -123,11 +121,6 @@ def serving(plane: LocalControlPlane) -> list[psutil.Process]:
     api = psutil.Process(plane.processes.children["sf-api"].pid)
     found: list[psutil.Process] = api.children(recursive=True)
     return found or [api]
-
-
-def worker_rss_mb(plane: LocalControlPlane) -> float:
-    """The largest resident set of the API's processes that serve, in MB."""
-    return max(float(process.memory_info().rss) for process in serving(plane)) / 1_000_000
 
 
 class ProcessorTime:

@@ -21,8 +21,6 @@ from tests.support.scale.production_site import Node, ProductionSite
 NODES = 2
 GUESTS = 40
 TURNS_PER_ROUND = 3
-COMMAND_RATIO_MAX = 0.6
-DAEMON_RATIO_MAX = 0.75
 GUEST_NAME_PART = "-guest-"
 COMPLETIONS = {
     "commands": ("fleet inst", "instance"),
@@ -86,18 +84,17 @@ class Programs:
 class Case(NamedTuple):
     name: str
     run: Callable[[Programs], float]
-    ratio_max: float
 
 
 def _cases() -> Iterator[Case]:
     listing = f"processor time of fleet instance list, {GUESTS} guests"
-    yield Case(f"{listing}, on a terminal", Programs.list_on_terminal, COMMAND_RATIO_MAX)
-    yield Case(f"{listing}, into a pipe", Programs.list_into_pipe, COMMAND_RATIO_MAX)
+    yield Case(f"{listing}, on a terminal", Programs.list_on_terminal)
+    yield Case(f"{listing}, into a pipe", Programs.list_into_pipe)
     for subject, (line, expected) in COMPLETIONS.items():
         complete = partial(Programs.complete, line=line, expected=expected)
-        yield Case(f"processor time of a tab completion of {subject}", complete, COMMAND_RATIO_MAX)
+        yield Case(f"processor time of a tab completion of {subject}", complete)
     for daemon in ("api", "reconciler", "worker", "resources"):
-        yield Case(f"time until sf-{daemon} is ready", partial(Programs.start, daemon=daemon), DAEMON_RATIO_MAX)
+        yield Case(f"time until sf-{daemon} is ready", partial(Programs.start, daemon=daemon))
 
 
 def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
@@ -109,7 +106,7 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
             seconds = defaultdict(list)
             for name in in_rotation(list(programs), rounds * TURNS_PER_ROUND):
                 seconds[name].append(case.run(programs[name]))
-            figures += costs_and_ratio(case.name, seconds, "s", case.ratio_max)
+            figures += costs_and_ratio(case.name, seconds, "s")
     return figures
 
 

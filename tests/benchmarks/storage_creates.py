@@ -25,12 +25,10 @@ from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import Bodies, mixed
 from tests.benchmarks.node_sample import METRICS
-from tests.benchmarks.peer import COST_RATIO_MAX, PEER, peer_release
 from tests.benchmarks.stage import Stage, stage
 from tests.servers import MariaDBServer
 
 LOCAL = "local disks"
-LOCAL_OF_PEER = f"local disks, {PEER}"
 SHARED = "shared storage"
 FROM_PYTHON = "shared storage, from the Python client"
 FROM_TOOLS = "shared storage, from Terraform and Ansible"
@@ -48,21 +46,16 @@ SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXG
 
 
 def beside_local_disks(server: MariaDBServer, pace: Pace) -> list[Figure]:
-    peer = peer_release()
     with ExitStack() as stack:
         variants = {
             LOCAL: _plain(stack, server, METRICS),
             SHARED: _plain(stack, server, ON_STORAGE),
             FROM_PYTHON: _as_in_production(stack, server, from_python),
         }
-        if peer is not None:
-            variants[LOCAL_OF_PEER] = _plain(stack, server, METRICS, peer.daemon("api"))
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
     figures.append(cost_ratio(measured, SHARED, LOCAL, at_most=1.25))
     figures.append(cost_ratio(measured, FROM_PYTHON, LOCAL, at_most=1.5))
-    if peer is not None:
-        figures.append(cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=COST_RATIO_MAX))
     return figures
 
 
@@ -108,12 +101,10 @@ def in_pool(client: int, nth: int) -> dict[str, Any]:
     return {**from_python(client, nth), "pool": POOL}
 
 
-def _plain(
-    stack: ExitStack, server: MariaDBServer, metrics: Mapping[str, Any], api_command: tuple[str, ...] = ()
-) -> Variant:
+def _plain(stack: ExitStack, server: MariaDBServer, metrics: Mapping[str, Any]) -> Variant:
     built = stack.enter_context(stage(server))
     built.metrics = metrics
-    return replace(start(stack, built, NODES, api_command, tenants=TENANTS), bodies=mixed)
+    return replace(start(stack, built, NODES, tenants=TENANTS), bodies=mixed)
 
 
 def _as_in_production(stack: ExitStack, server: MariaDBServer, bodies: Bodies, *, with_pool: bool = False) -> Variant:

@@ -18,8 +18,8 @@ import psutil
 
 from tests.benchmarks import guests
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.idle_node import BODY, GUESTS, SiteWithNode, site_with_node
-from tests.benchmarks.peer import FLEET, PEER, against_peer, by_round, in_rotation
+from tests.benchmarks.idle_node import BODY, GUESTS, SiteWithNode, site_with_guests
+from tests.benchmarks.peer import by_round, costs_and_ratio, in_rotation
 from tests.servers import wait_until
 from tests.support.programs.releases import Release
 
@@ -35,24 +35,13 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
     if packages is None:
         return []
     with ExitStack() as stack:
-        nodes = {release.name: stack.enter_context(site_with_node(release, packages)) for release in releases}
+        nodes = {release.name: stack.enter_context(site_with_guests(release, packages)) for release in releases}
         idle = _idle_costs(nodes, rounds)
         creates = _create_times(nodes, rounds)
     return [
-        *_compared("real guest, from the request until it runs", "ms", creates),
-        *_compared("idle guest without a viewer, processor time", "ms/min", idle),
+        *costs_and_ratio("real guest, from the request until it runs", creates, "ms"),
+        *costs_and_ratio("idle guest without a viewer, processor time", idle, "ms/min"),
     ]
-
-
-def _compared(title: str, unit: str, rounds: Mapping[str, list[float]]) -> list[Figure]:
-    costs = {
-        name: Figure(name=f"{title}: {name}", value=statistics.median(values), unit=unit, rounds=values)
-        for name, values in rounds.items()
-    }
-    figures = list(costs.values())
-    if PEER in costs:
-        figures.append(against_peer(title, costs[FLEET], costs[PEER]))
-    return figures
 
 
 def _idle_costs(nodes: Mapping[str, SiteWithNode], rounds: int) -> dict[str, list[float]]:

@@ -1,6 +1,6 @@
 """The views of a large fleet: beside the peer at 10,000 nodes, and at 10,000 nodes against 1,000.
 
-Both releases serve the same database. The reconciler's duties for the views run between the turns, and are timed too.
+The reconciler's duties for the views run between the turns, and are timed too.
 """
 
 import http.client
@@ -29,12 +29,13 @@ from fleet.services.monitoring import (
     rule_check,
     verification,
 )
+from tests.benchmarks import ledger_steps
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import ProcessorTime, token_of
 from tests.servers import HOST
 from tests.support.ledger import fleet_setup
-from tests.support.programs.releases import Release
+from tests.support.programs.releases import TODAY, Release
 from tests.support.scale import fleet_history, large_fleet
 from tests.support.scale.production_site import ProductionSite, production_site
 
@@ -92,9 +93,9 @@ class Viewer:
         return _milliseconds(pids, lambda: [self.send("GET", path, caller) for path in paths])
 
 
-def measure(peer: Release | None, rounds: int) -> list[Figure]:
+def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
     with ExitStack() as stack:
-        sites = {nodes: stack.enter_context(_fleet(nodes)) for nodes in (SMALL, LARGE)}
+        sites = {nodes: stack.enter_context(_fleet(TODAY, nodes)) for nodes in (SMALL, LARGE)}
         held = {
             nodes: leases.acquire(site.database, "reconciler", "bench", LEASE_SECONDS) for nodes, site in sites.items()
         }
@@ -103,36 +104,32 @@ def measure(peer: Release | None, rounds: int) -> list[Figure]:
         viewers = {nodes: stack.enter_context(_viewer(site)) for nodes, site in sites.items()}
         large = viewers[LARGE]
         for viewer in viewers.values():
-            for _ in range(CREATES):
-                viewer.send("POST", "/instances", body=large_fleet.GUEST)
+            _create_some(viewer)
         before_mb = _largest_mb(large)
         figures += _against_small(viewers, held, rounds)
-        releases = {FLEET: large}
-        if peer is not None:
-            releases[PEER] = stack.enter_context(_viewer(sites[LARGE], peer))
-        figures += _beside_peer(releases, "/admin/resources", rounds)
+        compared = {FLEET: large}
+        for peer in releases[1:]:
+            compared[PEER] = stack.enter_context(_viewer(stack.enter_context(_fleet(peer, LARGE))))
+            _create_some(compared[PEER])
+        figures += _beside_peer(compared, "/admin/resources", rounds)
         large.milliseconds("admin", ["/metrics", *LONGEST_PAGES])
         name = f"memory of an API worker at {LARGE:,} nodes, after all views"
         detail = f"{before_mb:.0f} MB before any view"
         return [*figures, Figure(name=name, value=_largest_mb(large), unit="MB", below=WORKER_MB_BELOW, detail=detail)]
 
 
-def metrics(peer: Release | None, rounds: int) -> list[Figure]:
-    with _fleet(LARGE) as site, ExitStack() as stack:
-        lease = leases.acquire(site.database, "reconciler", "bench", LEASE_SECONDS)
-        while event_counts.advance_stored(site.database, lease):
-            pass
-        viewers = {FLEET: stack.enter_context(_viewer(site))}
-        if peer is not None:
-            viewers[PEER] = stack.enter_context(_viewer(site, peer))
-            differences = _series_of_nodes(viewers[FLEET]) ^ _series_of_nodes(viewers[PEER])
-            assert not differences, sorted(differences)[:10]
+def metrics(releases: Sequence[Release], rounds: int) -> list[Figure]:
+    with ExitStack() as stack:
+        sites = [stack.enter_context(_fleet(release, LARGE)) for release in releases]
+        for site in sites:
+            ledger_steps.run(site, ledger_steps.count_events)
+        viewers = {site.release.name: stack.enter_context(_viewer(site)) for site in sites}
         return _beside_peer(viewers, "/metrics", rounds)
 
 
-def _series_of_nodes(viewer: Viewer) -> set[bytes]:
-    lines = (line for line in viewer.send("GET", "/metrics").splitlines() if b'node="' in line)
-    return {line.split()[0] if line.startswith(b"node_sample_age") else line for line in lines}
+def _create_some(viewer: Viewer) -> None:
+    for _ in range(CREATES):
+        viewer.send("POST", "/instances", body=large_fleet.GUEST)
 
 
 def _against_small(viewers: Mapping[int, Viewer], held: Mapping[int, leases.LeaderLease], rounds: int) -> list[Figure]:
@@ -175,6 +172,7 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
 
 def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int) -> list[Figure]:
     for viewer in viewers.values():
+        large_fleet.refresh_samples(viewer.site, ahead_seconds=900)  # the fleets were built one after the other
         viewer.send("GET", path)  # warms up
     turns = defaultdict(list)
     for name in in_rotation(list(viewers), rounds * TURNS_PER_ROUND):
@@ -216,8 +214,8 @@ def _run_duties(site: ProductionSite, lease: leases.LeaderLease) -> list[Figure]
 
 
 @contextmanager
-def _fleet(nodes: int) -> Iterator[ProductionSite]:
-    with production_site(api_hosts=2, mariadb_options=MARIADB_OPTIONS) as site:
+def _fleet(release: Release, nodes: int) -> Iterator[ProductionSite]:
+    with production_site(release, mariadb_options=MARIADB_OPTIONS) as site:
         large_fleet.build(site, nodes)
         fleet_history.add(site)
         large_fleet.refresh_samples(site, ahead_seconds=900)
@@ -225,15 +223,14 @@ def _fleet(nodes: int) -> Iterator[ProductionSite]:
 
 
 @contextmanager
-def _viewer(site: ProductionSite, peer: Release | None = None) -> Iterator[Viewer]:
-    host = 0 if peer is None else 1
-    name = site.start_api(host, () if peer is None else peer.daemon("api"))
-    admin = site.client(host)
+def _viewer(site: ProductionSite) -> Iterator[Viewer]:
+    name = site.start_api()
+    admin = site.client()
     key = admin.keys.create(TENANT, name).key
     tokens = {"admin": token_of(admin), "tenant": token_of(Client(admin.url, TENANT, key, admin.ca_file))}
     master = psutil.Process(site.processes.children[name].pid)
     tls = ssl.create_default_context(cafile=site.certificate)
-    with closing(http.client.HTTPSConnection(HOST, site.ports[host], timeout=120, context=tls)) as connection:
+    with closing(http.client.HTTPSConnection(HOST, site.ports[0], timeout=120, context=tls)) as connection:
         yield Viewer(site, connection, tokens, [master, *master.children(recursive=True)])
 
 

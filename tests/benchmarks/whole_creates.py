@@ -19,7 +19,6 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from fleet.client import Client
-from fleet.ledger.records.control_plane import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY
 from tests.benchmarks.peer import (
@@ -156,7 +155,7 @@ def _serving(site: ProductionSite, nodes: Sequence[Node], api_command: Sequence[
             site.database, f"UPDATE scheduler_node_capacity SET scheduling = 'cordoned' WHERE node_id > {served[-1].id}"
         )
         # Eight nodes get the creates of a whole fleet, which the guard against bursts would refuse.
-        cluster_config.store(site.database, "SCHEDULER_TARGET_LOAD", "0")
+        site.ctl("set-config", "SCHEDULER_TARGET_LOAD", "0")
         site.start_api(command=api_command)
         site.configure_nodes(served)
         site.imitate(served, ["resources"])

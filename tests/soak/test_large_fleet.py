@@ -23,7 +23,6 @@ from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
 
@@ -122,7 +121,7 @@ def start_nodes(site: ProductionSite, nodes: Sequence[Node]) -> None:
     # One process after the other: starting them together would leave the API none of the machine's cores.
     for first in range(SLOW_NODES, NODES, NODES_PER_PROCESS):
         part = nodes[first : first + NODES_PER_PROCESS]
-        site.imitate(part, ramp_seconds=len(part) / NODES_STARTED_PER_SECOND, script=Path(thrifty_nodes.__file__))
+        site.imitate(part, ramp_seconds=len(part) / NODES_STARTED_PER_SECOND, module=thrifty_nodes.__name__)
         site.await_workers(first + len(part))
     site.processes.wait_until("all samples are fresh", lambda: not rows(site.database, STALE), WAIT_SECONDS_MAX)
 

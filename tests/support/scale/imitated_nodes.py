@@ -1,8 +1,7 @@
 """The daemons of many nodes as threads of one process: `imitated_nodes.py worker,resources RAMP_SECONDS CONFIG…`.
 
 Each thread runs a daemon's own `main`, with its own settings, token and connections, so what it sends and when is the
-release's doing. Only the machine and libvirt are stand-ins. This file runs under earlier releases too, so it imports
-only names that they all have.
+release's doing. Only the machine and libvirt are stand-ins.
 """
 
 import dataclasses
@@ -23,17 +22,10 @@ from unittest import mock
 
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
 from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.hypervisor.simulated import driver as simulated
 from fleet.measure.facts import CpuCounts, FilesystemFacts, MemoryFacts
 from fleet.model.domain import Domain
-
-try:
-    from fleet.hypervisor.simulated import driver as simulated
-
-    LIBVIRT_DRIVER = "fleet.hypervisor.libvirt.driver"
-except ImportError:  # compat(0.3.0): the benchmarks run this file with its code too
-    from fleet.hypervisor import simulated
-
-    LIBVIRT_DRIVER = "fleet.hypervisor.libvirt_driver"
+from fleet.model.load import GuestCounters
 
 
 class Machine:
@@ -73,9 +65,7 @@ class Libvirt(simulated.SimulatedHypervisor):
     """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
 
     def __init__(self, node: str, **options) -> None:
-        pools = options["pools"]
-        # compat(0.3.0): its pools are only folders.
-        folder = pools.path_of("default") if hasattr(pools, "path_of") else pools["default"].folder
+        folder = options["pools"]["default"].folder
         (folder / "simulated-domains").mkdir(exist_ok=True)
         super().__init__(folder / "simulated-domains" / f"{node}.json")
 
@@ -96,9 +86,8 @@ class Libvirt(simulated.SimulatedHypervisor):
             for domain in super().domains()
         ]
 
-    def counters(self):
-        """Each grows unevenly, so that every sample has other rates. Earlier releases do not call this."""
-        from fleet.model.load import GuestCounters
+    def counters(self) -> dict[str, GuestCounters]:
+        """Each grows unevenly, so that every sample has other rates."""
 
         def counted(per_second: float) -> dict[str, int]:
             return {"device": int(per_second * (time.monotonic() + random.uniform(0, 9)))}
@@ -113,26 +102,21 @@ class Libvirt(simulated.SimulatedHypervisor):
 def parse_domains_once() -> None:
     """The simulated driver parses its whole file in each call, which would be most of an idle node's work."""
     parsed = {}
-    # In release 0.2.0 it is a method of the driver.
-    owner, name = (
-        (simulated, "read_state") if hasattr(simulated, "read_state") else (simulated.SimulatedHypervisor, "_read")
-    )
-    read = getattr(owner, name)
+    read = simulated.read_state
 
-    def read_if_changed(source: Path | simulated.SimulatedHypervisor):
-        path = source if isinstance(source, Path) else source.path
+    def read_if_changed(path: Path):
         with suppress(FileNotFoundError):
             content = path.read_bytes()
             known_content, state = parsed.get(path, (None, None))
             if content != known_content:
-                state = read(source)
+                state = read(path)
                 if path.read_bytes() != content:
                     return state
                 parsed[path] = (content, state)
             return type(state)(*(copy(getattr(state, field.name)) for field in dataclasses.fields(state)))
-        return read(source)
+        return read(path)
 
-    mock.patch.object(owner, name, read_if_changed).start()
+    mock.patch.object(simulated, "read_state", read_if_changed).start()
 
 
 def do_nothing(*_arguments: object) -> None:
@@ -154,7 +138,7 @@ def main(names: str, ramp_seconds: str, *configs: str) -> None:
     sys.setswitchinterval(0.05)
     mock.patch("fleet.measure.ThisMachine", Machine).start()
     mock.patch("fleet.agent.sampler.write_and_read_back", do_nothing).start()
-    mock.patch(f"{LIBVIRT_DRIVER}.LibvirtHypervisor", Libvirt).start()
+    mock.patch("fleet.hypervisor.libvirt.driver.LibvirtHypervisor", Libvirt).start()
     mock.patch("signal.signal", do_nothing).start()  # only the main thread may call it
     mock.patch("importlib.metadata.version", cache(importlib.metadata.version)).start()  # redis-py asks for each client
     parse_domains_once()

@@ -35,7 +35,6 @@ CERTIFICATE = (
 API = "sf-api"
 START_SECONDS_MAX = 120
 NODES_PER_PROCESS = 125
-IMITATED_NODES = Path(__file__).with_name("imitated_nodes.py")
 NODE_RULES = (
     "import sys; from fleet.queue.acl import node_rules; print(*map(node_rules, map(int, sys.argv[1:])), sep='\\n')"
 )
@@ -134,13 +133,13 @@ class ProductionSite:
         nodes: Sequence[Node],
         daemons: Sequence[str] = ("worker", "resources"),
         ramp_seconds: float = 0,
-        script: Path = IMITATED_NODES,
+        module: str = "tests.support.scale.imitated_nodes",
     ) -> None:
         """Run the daemons of configured nodes as threads of a few processes. They start evenly over `ramp_seconds`."""
         for first in range(0, len(nodes), NODES_PER_PROCESS):
             part = nodes[first : first + NODES_PER_PROCESS]
             arguments = [",".join(daemons), str(ramp_seconds), *map(self.node_config, part)]
-            self.processes.start(f"imitated-{part[0].name}", self.release.python(script, *arguments))
+            self.processes.start(f"imitated-{part[0].name}", self.release.python("-m", module, *arguments))
 
     def await_workers(self, count: int) -> None:
         """Wait until that many workers listen for questions, which is the last step of their start."""
