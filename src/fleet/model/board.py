@@ -5,7 +5,7 @@
 | 1       | one for each vCPU, unless it has dedicated cores   | no            |
 | 2       | one, unless it has `max_cpus`                      | yes, on x86   |
 
-compat(0.4.0): its worker makes version 1. It runs a guest of version 2 too, which there boots with the sockets of 1.
+stored(0.4.0): its guests have version 1.
 """
 
 from collections.abc import Mapping

@@ -7,8 +7,7 @@
 | is a copy: of a snapshot's disk, or in a fork   | the id of the original                 |
 | is being removed, so that it may return empty   | a new id                               |
 
-The ids lie beside the list of disks, in the instance, its domain and its snapshots, because release 0.3.0 refuses
-unknown fields within that list.
+The ids lie beside the list of disks, in the instance, its domain and its snapshots.
 """
 
 from collections.abc import Collection, Iterable, Mapping

@@ -108,7 +108,7 @@ class DiskSnapshot:
     pool: str = DEFAULT_POOL  # of the root disk
     data_disks: tuple[Disk, ...] = ()  # of the instance at that time, including those that are left out
     data_contents: Mapping[str, Content] = field(default_factory=dict)  # by the name of the disk
-    disk_ids: DiskIds | None = None  # compat(0.3.0): its snapshots have none, and their disks match by name
+    disk_ids: DiskIds | None = None  # stored(0.3.0): its snapshots have none, and their disks match by name
     links: Mapping[str, Link] = field(default_factory=dict)  # by the name of the disk; one without sums has none
     kept_disks: tuple[str, ...] | None = None  # those whose files a hidden snapshot still has; None: it has all files
     spoiled: bool = False  # a file that it needs is damaged, its own or an ancestor's
@@ -183,7 +183,7 @@ class DiskSnapshot:
         return disk_name in self.links and bool(self.links[disk_name].parent)
 
     def file_name(self, part: str) -> str:
-        """compat(0.4.0): it takes every `PART.qcow2` for a whole disk, so an increment has another name."""
+        """`PART.qcow2` is always a whole disk, which any tool can read. So an increment has another name."""
         disk_name = self.disk_in(part)
         if disk_name is None:
             return f"{part}.fd" if part == VARIABLES else part
@@ -247,5 +247,5 @@ def sums_part(part: str) -> str:
 
 
 def disk_part(disk_name: str, disk_count: int) -> str:
-    """compat(0.2.0): it takes the part `disk` for the whole snapshot, so one with several disks has no such part."""
+    """The part `disk` is always the whole snapshot, so a snapshot of several disks has no such part."""
     return "disk" if disk_count == 1 else f"disk-{disk_name}"

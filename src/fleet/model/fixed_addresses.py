@@ -155,7 +155,7 @@ class FixedAddresses(StrictModel):
 def require_hosts(by_network: Mapping[str, FixedAddresses]) -> None:
     """Raise ValueError for an address that a subnet or an address of the guest, on any network, makes unusable.
 
-    compat(0.2.0): it has stored such addresses, so only new requests get this check.
+    stored(0.2.0): its guests and decisions can have such addresses, so only new requests get this check.
     """
     own = [ip_interface(address) for fixed in by_network.values() for address in fixed.addresses]
     for network, fixed in by_network.items():

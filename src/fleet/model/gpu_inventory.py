@@ -1,7 +1,7 @@
 """A node's GPUs, and the adapter that shows them as supplies (docs/adr/0039). A unit is a card or a MIG slice.
 
 An IOMMU group goes to one instance. Only the cards that it asks for are bound, so that its charge is the same on every
-node, and 0.2.0 can verify it. The other cards of the group are *withheld* from everybody else.
+node. The other cards of the group are *withheld* from everybody else.
 """
 
 from collections import Counter, defaultdict
@@ -106,7 +106,7 @@ class GpuInventory:
         return [(one, cards.get(one.parent_gpu_uuid, (None, None))) for one in self.instances]
 
     def withheld(self) -> dict[str, set[str]]:
-        """Map each withheld card to the instances in its group. 0.2.0 may have put several there."""
+        """Map each withheld card to the instances in its group. stored(0.2.0): it could put several there."""
         holders = defaultdict(set)
         for card in self.devices:
             if card.iommu_group and card.bound_to:

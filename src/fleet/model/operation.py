@@ -105,7 +105,7 @@ class StoredOperation:
 
     @property
     def shutdown_seconds(self) -> int:
-        """How long it may wait for the guest to shut down. compat(0.3.0): its API stores no timeout."""
+        """How long it may wait for the guest to shut down. A stop that a recovery has queued names no timeout."""
         if self.forced or self.kind not in {OperationKind.STOP, OperationKind.REBOOT}:
             return 0
         seconds = PowerParams.of(self.params).shutdown_seconds

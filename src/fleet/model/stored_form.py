@@ -5,7 +5,7 @@
 | is as `of` has read it                   | what was read, or nothing if it was absent |
 | has its default, and is not `ALWAYS`     | nothing                                    |
 | has any other value                      | that value                                 |
-| is unknown, because its release is newer | what was read                              |
+| is unknown: it belongs to another type   | what was read                              |
 
 Nothing is validated, because only fleet writes these documents.
 """

@@ -334,7 +334,7 @@ class LocalControlPlane:
         for body in bodies:
             if body["name"] not in known:  # a known node keeps the user's changes
                 caller.request("POST", "/nodes", body)
-        # compat(0.1.0-preview): it had a simulated node named after this machine, wrongly labelled kind=real.
+        # stored(0.1.0-preview): its trials have a simulated node named after this machine, wrongly labelled kind=real.
         old = this_machine_name()
         obsolete = old in known and old not in names and known[old]["backend"] == "simulated"
         if obsolete and caller.send("DELETE", f"/nodes/{old}").status == HTTPStatus.CONFLICT:

@@ -1,7 +1,4 @@
-"""Recomputes the counters of supplies and GPUs from the charges, and repairs them.
-
-0.2.0 knows no holdings, and leaves a counter too high when it deletes a charge. That is corrected like any other drift.
-"""
+"""Recomputes the counters of supplies and GPUs from the charges, and repairs them."""
 
 from collections import Counter, defaultdict
 

@@ -25,7 +25,7 @@ class LastPass:
     at_us: int
     age_seconds: float
     duration_seconds: float | None
-    corrections: int | None = None  # compat(0.1.0-preview): builds before it did not store this
+    corrections: int | None = None  # stored(0.1.0-preview): the events of builds before it lack the number
     corrected: tuple[Record, ...] = ()  # the first `CORRECTED_KEPT_MAX` corrections
 
 

@@ -178,7 +178,7 @@ def _delete_instances(conn: Connection, values: Record) -> int:
     uuids = OLD_INSTANCES.scalars(conn, **values, reported=reported or None)
     if not uuids:
         return 0
-    # compat(0.1.0-preview): it kept these rows for ever. The notice gives operators time to raise the retention.
+    # The first removal is announced, so that operators have time to raise the retention.
     if (notice_age_us := NOTICE_AGE.scalar(conn)) is None:
         KEEP_NOTICE.run(conn)
         payload = {"older_than_days": values["age_us"] // 1_000_000 // DAY_SECONDS, "starts_in_days": NOTICE_DAYS}

@@ -4,7 +4,7 @@ Each address in use is a row of `instance_addresses`, whose primary key decides 
 its own transaction. `ledger/checks/address_list.py` adds those of guests that came to be in another way.
 
 A row counts until no guest of its instance can run any more (`IS_FREE`). It is removed when the address is named
-again, or by the reconciler. So it does not matter which release has deleted the instance.
+again, or by the reconciler.
 
 Any further instance that has an address, or relies on it, has a row in `shared_addresses`. So the address stays taken
 when its holder goes. No range hands out a shared address, but the admin may name the address of a server.

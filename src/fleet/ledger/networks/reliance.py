@@ -91,7 +91,7 @@ def follow_change(conn: Connection) -> None:
 
 
 def renew_networks(db: Database) -> None:
-    """Two networks may have changed at the same time, or an earlier release may have changed a network."""
+    """Two networks may have changed at the same time."""
     if _of_networks(records.load(db)) != addresses.shared_by(db, NO_INSTANCE, Role.NETWORK):
         db.unit(lambda conn: _store_of_networks(conn, _of_networks(records.load(conn))))
 

@@ -41,7 +41,7 @@ def keep(conn: Connection, node: Record, capacity_row: Record | None) -> None:
 
 
 def read(source: Source, name: str) -> LastSample | None:
-    """None: the node was never removed with a sample. compat(0.4.0): it keeps none."""
+    """None: the node was never removed with a sample. stored(0.4.0): it kept none, so that sample is lost."""
     row = READ.first(source, name=name)
     if row is None or row["last_sample"] is None:
         return None

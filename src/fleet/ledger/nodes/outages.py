@@ -37,7 +37,8 @@ _ATTEMPTS = """
 # The host of such an evacuation may be on, and keeps its guests outside Ceph. A replica can wait in it for ever.
 _HAS_ONLY_BLOCKED = """(t.state IN ('done', 'failed') OR (t.state = 'running' AND t.created_at < {now} - 600 * 1000000))
     AND EXISTS (SELECT 1 FROM fencings f WHERE f.id = t.id AND f.action = 'block')"""
-_OUTAGE = "COALESCE(f.outage_at, f.id)"  # compat(0.2.0): its fencings name no outage
+# stored(0.2.0): the outage of its fencings is unknown, so each counts as an outage of its own.
+_OUTAGE = "COALESCE(f.outage_at, f.id)"
 MISSING = Sql(f"""
     SELECT n.id AS node_id, n.name, {cordons.CHOSEN_SCHEDULING}, n.fence_refusals, c.sample_at, {{now}} AS read_at,
         COALESCE(n.stopped_at >= c.sample_at, 0) AS has_announced_stop,

@@ -283,7 +283,7 @@ def _record_state(target: Connection | Batch, node: Record, state: NodeState, le
 def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -> str | None:
     """Take over the custom resources of the node's file, or return why the old ones stay.
 
-    They are compared with the supplies, not with the previous sample, which an earlier release may have stored.
+    They are compared with the supplies, not with the previous sample, whose counts may have been refused.
     """
     if not counts and not node["has_declared"]:
         return None

@@ -30,7 +30,7 @@ def judge(setup: Setup, host: HostFacts, domains: Sequence[Domain] | None) -> Ju
 
 
 def _bound_guests(host: HostFacts, domains: Sequence[Domain]) -> list[Problem]:
-    """compat(0.3.0): it binds a guest's memory to its cell, and libvirt cannot undo that while the process lives."""
+    """stored(0.3.0): it bound a guest's memory to its cell, and libvirt cannot undo that while the process lives."""
     if len([cell for cell in host.cells if cell.memory_mb]) < 2:
         return []
     bound = [domain for domain in domains if domain.is_bound_to_cell and domain.state.holds_capacity]

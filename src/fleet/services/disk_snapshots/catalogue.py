@@ -174,7 +174,7 @@ def rotate(ctx: Context, instance_uuid: str) -> None:
 
 
 def _awaits_read_back(db: Database, old: DiskSnapshot) -> bool:
-    """compat(0.4.0): the copies of its workers are not read back on arrival, so the verifier has to do that."""
+    """stored(0.4.0): its snapshots were not read back on arrival, so the verifier has to do that."""
     stored = disk_snapshots.stored_of(db, old.instance_uuid).values()
     later = [snapshot for snapshot in stored if snapshot.is_good and snapshot.created_at_us > old.created_at_us]
     if any(snapshot.links or snapshot.verified_at_us for snapshot in later):

@@ -63,7 +63,7 @@ def inherited_from(db: Database, snapshot_uuid: str | None) -> Descent:
     if snapshot is None:
         return ()
     taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
-    # compat(0.2.0): its snapshots have no descent, so only the snapshot itself is certain.
+    # stored(0.2.0): the descent of its snapshots is unknown, so only the snapshot itself is certain.
     spans = snapshot.descent or descent.certain_after(descent.unknown(snapshot.instance_uuid), taken_at_us - 1)
     return descent.until(spans, taken_at_us)
 

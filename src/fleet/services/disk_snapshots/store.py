@@ -48,15 +48,18 @@ class Manifest(BaseModel):
     format: Literal[1, 2, 3, 4] = 1
     snapshot: DiskSnapshot
     image: Image | None
-    guest: SavedGuest | None = None  # compat(0.4.0): it ignores this, and writes none
+    guest: SavedGuest | None = None  # stored(0.4.0): its manifests have none
 
     @classmethod
     def of(cls, snapshot: DiskSnapshot, image: Image | None, guest: SavedGuest | None = None) -> Self:
-        """Choose the lowest format that has all that matters.
+        """Choose the lowest format that has all that matters, because the store outlasts a rollback.
 
-        compat(0.2.0): it reads only format 1, and would overlook data disks in it.
-        compat(0.4.0): it reads formats 1 and 2, and would overlook parents in them, and take the state of a TPM
-        for UEFI variables.
+        | format | adds               | is read since |
+        |--------|--------------------|---------------|
+        | 1      |                    | 0.2.0         |
+        | 2      | data disks         | 0.3.0         |
+        | 3      | increments         | 0.5.0         |
+        | 4      | the state of a TPM | 0.5.0         |
         """
         if guest is not None and guest.had_tpm:
             return cls(format=4, snapshot=snapshot, image=image, guest=guest)

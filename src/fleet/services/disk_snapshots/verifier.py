@@ -226,7 +226,7 @@ def _describes(store: DiskSnapshotStore, snapshot: DiskSnapshot) -> bool:
     """Whether the manifest has the snapshot's files, or is of a later release."""
     with suppress(Conflict):
         described = store.manifest(snapshot.uuid).snapshot
-        # compat(0.4.0): a row that it has rebuilt has no links, although the manifest has them.
+        # stored(0.4.0): a row that it rebuilt has no links. Only the manifest, which no migration reads, has them.
         has_links = described.links == snapshot.links or not snapshot.links
         return has_links and snapshot.contents.items() <= described.contents.items()
     with store_errors(), suppress(FileNotFoundError, ValueError, KeyError, TypeError):

@@ -19,7 +19,7 @@ def find(db: Database) -> Iterator[dict[str, Any]]:
             try:
                 spec = parse_affinity(given)
             except InvalidRequest:
-                continue  # compat(0.1.0-preview): builds before it stored invalid affinities
+                continue  # stored(0.1.0-preview): builds before it took any `metadata.affinity`, which is the user's
             if spec.deprecated:
                 sizes = {abs(weight) for weight in given.values() if weight}
                 instance = {"uuid": view.uuid, "namespace": view.namespace, "name": view.name}

@@ -95,7 +95,7 @@ def boot_warnings(facts: Facts, name: str) -> list[str]:
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
     """Like `read_facts`, but stricter, and it knows discs.
 
-    compat(0.3.0): nodes must still accept the images that it has registered, such as a hybrid disc as a raw disk.
+    stored(0.3.0): nodes must still accept the images that it registered, such as a hybrid disc as a raw disk.
     """
     head = _head(file, name, size)
     if optical_disc.is_disc(head) and not head.startswith(QCOW2_MAGIC):

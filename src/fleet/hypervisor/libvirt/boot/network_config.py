@@ -16,7 +16,7 @@ NO_GATEWAY: Final = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - nothing listens on i
 
 
 def macs_of(spec: DomainSpec) -> list[str]:
-    """compat(0.1.0): its guests are defined without `interfaces`."""
+    """stored(0.1.0): its guests are defined without `interfaces`, and have MAC addresses of version 1."""
     return [interface.mac for interface in spec.interfaces] or version_1_macs(spec.uuid, len(spec.networks))
 
 

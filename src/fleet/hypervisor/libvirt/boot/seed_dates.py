@@ -1,7 +1,7 @@
 """The dates inside a seed. pycdlib would write the present local time, but a seed must be the same on every node.
 
-Each date is the start of 1970, which a new seed writes in UTC. compat(0.3.0): it used the zone of its node. So nodes
-report the offset of each guest's seed, and the guest's next node writes that offset again.
+Each date is the start of 1970, which a new seed writes in UTC. stored(0.3.0): its seeds have their node's zone. So
+nodes report the offset of each guest's seed, and the guest's next node writes that offset again.
 """
 
 import time

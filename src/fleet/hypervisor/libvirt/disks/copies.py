@@ -127,9 +127,8 @@ class GuestCopies:
         if definition.domain.pool != fork.pool:
             raise refused(f"the source's root disk is in pool {definition.domain.pool}; fork it again")
         if definition.domain.disk_gb > fork.disk_gb:
-            disk_gb = self.sizes.of_guest(
-                source
-            ).current.disk_gb  # compat(0.2.0): the metadata of its forks can overstate this
+            # stored(0.2.0): the metadata of its forks can overstate the size of the disk.
+            disk_gb = self.sizes.of_guest(source).current.disk_gb
             if disk_gb > fork.disk_gb:
                 raise refused(f"the source's disk has {disk_gb} GiB, more than the fork has reserved")
         listed = definition.domain.data_disks

@@ -46,7 +46,7 @@ def with_hold(live_xml: str, receipt: Receipt) -> str:
 
 
 def with_resume(live_xml: str) -> str:
-    """compat(0.3.0): its worker leaves the mark in place. If that were a hold, a later `start` could boot anew."""
+    """Mark a guest that a full pool had paused. Unlike a hold, this mark never makes the guest boot anew."""
     return _with_only(live_xml, ET.Element(_RESUME))
 
 

@@ -172,7 +172,7 @@ def gpus_in(domain: ET.Element) -> Gpus:
     uuids = tuple(metadata.get("gpu_uuids", "").split())
     if not uuids:
         return NO_GPUS
-    kinds = json.loads(metadata.get("gpu_kinds", "{}"))  # compat(0.2.0): its guests lack them
+    kinds = json.loads(metadata.get("gpu_kinds", "{}"))  # stored(0.2.0): its domains lack them
     named = {device.address for device in hardware_in(metadata).devices}
     addresses = [address for address in pci_addresses_in(domain) if address not in named]
     return Gpus(uuids, tuple(PciDevice(address, kinds.get(address, "")) for address in addresses))

@@ -19,7 +19,7 @@ _ON_IO_THREAD: Final = "devices/disk/driver[@iothread]"
 
 
 def is_tunable(domain: ET.Element) -> bool:
-    """compat(0.3.0): its guests have no I/O thread, and keep their devices as they are."""
+    """stored(0.3.0): its guests have no I/O thread, and keep their devices as they are."""
     return domain.find("iothreads") is not None and "adopted" not in metadata_of(domain)
 
 

@@ -113,7 +113,7 @@ def _never_saved(snapshot: DiskSnapshot, saved: SavedGuest | None) -> list[str]:
 
 
 def _guessed(snapshot: DiskSnapshot) -> SavedGuest:
-    """compat(0.4.0): its snapshots have only a name and sizes. The disk may have addresses that are no longer its."""
+    """stored(0.4.0): its snapshots have only a name and sizes. The disk may have addresses that are no longer its."""
     identity = Identity(uuid=snapshot.instance_uuid, cloud_init_id=snapshot.instance_uuid, renews_network=True)
     request = StoredRequest(
         name=snapshot.instance_name, cpus=snapshot.cpus, memory_mb=snapshot.memory_mb, identity=identity.model_dump()
