@@ -16,7 +16,6 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.features import Feature
 from fleet.model.image import ImageFormat
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB
@@ -79,12 +78,12 @@ def test_copy_keeps_saved_memory_and_restore_discards_it(driver: Hypervisor) -> 
 
     source = take_snapshot(driver, UUID)
     assert state(driver) == (DomainState.SHUT_OFF, True)
-    assert Feature.SNAPSHOTS not in driver.guest(UUID).features
+    assert not driver.guest(UUID).traits.own_disk
 
     for _ in ("once", "repeated"):
         driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
         assert state(driver) == (DomainState.SHUT_OFF, False)
-        assert Feature.SNAPSHOTS in driver.guest(UUID).features
+        assert driver.guest(UUID).traits.own_disk
 
     driver.start(UUID)
     with pytest.raises(HypervisorError, match="web is running"):
@@ -105,7 +104,7 @@ def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_
 
     assert state(driver) == (DomainState.RUNNING, False)
     assert driver.sizes(UUID).current.disk_gb == 2
-    assert Feature.SNAPSHOTS in driver.guest(UUID).features
+    assert driver.guest(UUID).traits.own_disk
 
 
 def test_disk_size_is_read_from_the_disk_in_every_state(driver: Hypervisor) -> None:
@@ -144,5 +143,5 @@ def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Pa
         driver.install_disk(RESTORED, DiskSource({ROOT: good}), no_progress, lambda: True, replaces=True)
 
     assert state(driver) == (DomainState.SHUT_OFF, True)
-    assert Feature.SNAPSHOTS not in driver.guest(UUID).features
+    assert not driver.guest(UUID).traits.own_disk
     assert set(tmp_path.rglob("*")) == files

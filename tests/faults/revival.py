@@ -1,6 +1,5 @@
 """The kill matrix's scenario for `fleet ctl restore-guests`."""
 
-from fleet.model.features import Feature
 from fleet.services.audit.revival import Order, Outcome, revive_guests
 from tests.faults.cluster import SOURCE
 from tests.faults.scenarios import Snapshot
@@ -24,4 +23,4 @@ class Revive(Snapshot):
 
     def check(self, *, done: bool) -> None:
         super().check(done=done)
-        assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.uuid).features
+        assert self.rig.driver(SOURCE).guest(self.uuid).traits.own_disk

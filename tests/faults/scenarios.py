@@ -18,7 +18,6 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
 from fleet.model.domain import DomainState, StopCause
-from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of
 from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
@@ -636,7 +635,7 @@ class Restore(Snapshot):
 
     def check(self, *, done: bool) -> None:
         self.expect(self.uuid, "stopped", SOURCE)
-        assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.uuid).features
+        assert self.rig.driver(SOURCE).guest(self.uuid).traits.own_disk
         self.expect_one_snapshot()
         self.post(f"/instances/{self.uuid}/start")
         await_agreement(self.cluster)
@@ -667,7 +666,7 @@ class CreateFromSnapshot(Snapshot):
     def check(self, *, done: bool) -> None:
         super().check(done=done)
         self.expect(self.copy, "running", SOURCE)
-        assert Feature.SNAPSHOTS in self.rig.driver(SOURCE).guest(self.copy).features
+        assert self.rig.driver(SOURCE).guest(self.copy).traits.own_disk
 
 
 class CreateGroupFromSnapshot(Snapshot):
@@ -683,7 +682,7 @@ class CreateGroupFromSnapshot(Snapshot):
         super().check(done=done)
         for member in self.members:
             self.expect(member["uuid"], "running", member["node"])
-            assert Feature.SNAPSHOTS in self.rig.driver(member["node"]).guest(member["uuid"]).features
+            assert self.rig.driver(member["node"]).guest(member["uuid"]).traits.own_disk
 
 
 class EvacuateWithRestore(Evacuate, Snapshot):
@@ -697,4 +696,4 @@ class EvacuateWithRestore(Evacuate, Snapshot):
 
     def check(self, *, done: bool) -> None:
         super().check(done=done)
-        assert Feature.SNAPSHOTS in self.rig.driver(DESTINATION).guest(self.uuid).features
+        assert self.rig.driver(DESTINATION).guest(self.uuid).traits.own_disk

@@ -12,7 +12,7 @@ from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import DEFAULT_GRACE, Abilities, ConsolePart, DomainSpec, GuestInfo
 from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import DomainState, MigrationEndpoint, PauseReason, StopCause
+from fleet.model.domain import DomainState, GuestTraits, MigrationEndpoint, PauseReason, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.features import Feature
 from fleet.model.hardware import HardwareOffer
@@ -153,42 +153,19 @@ class Host(HostCopies, HostFirmware, HostMigrations):
             machines=(MACHINE,),
             networks=("lan", "dmz"),
             landing=MigrationEndpoint(uri=self.uri),
-            features=(
-                Feature.SNAPSHOTS,
-                Feature.HARD_REBOOT,
-                Feature.PARTIAL_RESTORE,
-                Feature.INCREMENTS,
-                Feature.RESTART,
-                Feature.CUSTOM_RESOURCES,
-                Feature.HARDWARE,
-                Feature.DATA_DISKS,
-                Feature.ROOT_POOL,
-                Feature.LEFTOVERS,
-                Feature.MOVE_DISK,
-                Feature.RESCUE,
-                Feature.DRIVES,
-                Feature.ADDRESSES,
-                Feature.INTERFACES,
-                Feature.IDENTITY,
-                Feature.MIGRATION_LIMITS,
-                Feature.END_GUESTS,
-                Feature.REVIVE,
-                Feature.UEFI,
-                Feature.TPM,
-            ),
+            features=(Feature.SNAPSHOTS, Feature.UEFI, Feature.TPM),
             updates=True,
         )
 
     def guest(self, uuid):
         if uuid not in self.guests:
             return GuestInfo()
-        of_disk = (Feature.SNAPSHOTS,) if self.guests[uuid].spec.own_disk else ()
-        of_tpm = (Feature.TPM,) if self.guests[uuid].spec.had_tpm else ()
+        spec = self.guests[uuid].spec
         return GuestInfo(
             machine=MACHINE,
-            features=(Feature.ADDRESSES, *of_disk, *of_tpm),
+            traits=GuestTraits(seed_version=2, own_disk=spec.own_disk, had_tpm=spec.had_tpm),
             virtual_hardware={"tpm": True} if self.guests[uuid].has_tpm else {},
-            tpm_trouble=TpmTrouble.MISSING if of_tpm and self._lacks_tpm(uuid) else "",
+            tpm_trouble=TpmTrouble.MISSING if spec.had_tpm and self._lacks_tpm(uuid) else "",
         )
 
     def activity(self):

@@ -16,7 +16,6 @@ from fleet.ledger.records.task_state import tasks
 from fleet.model import broken_host
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.features import Feature
 from fleet.model.node import Scheduling
 from fleet.model.request import parse_placement_request
 from fleet.placement.pipeline import decide
@@ -367,18 +366,6 @@ def test_stopped_guest_leaves_only_when_it_is_started(site):
     site.run(40)
 
     assert site.has_left("rbd")
-
-
-def test_worker_of_an_earlier_release_keeps_its_guests(site, monkeypatch):
-    host = site.world.nodes["n1"].host
-    abilities = host.abilities()
-    earlier = replace(abilities, features=tuple(set(abilities.features) - {Feature.END_GUESTS}))
-    monkeypatch.setattr(host, "abilities", lambda: earlier)
-    do(site.world, "begin n1 watcher")
-    site.lose_ceph("n1")
-    site.run(160)
-    assert not site.tasks()
-    assert "lacks the feature `end_guests`" in site.conditions()["guests_cannot_leave:n1"]
 
 
 def test_cancelled_task_is_not_started_again_at_once(site):

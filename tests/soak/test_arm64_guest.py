@@ -93,7 +93,7 @@ def test_linux_boots_through_uefi_and_the_firmware_has_screen_and_keyboard(arm_p
         await_output(driver, b"Unable to mount root fs")
 
         assert all(driver.add_disk(UUID, Disk(f"more-{number}", 1)) for number in range(7))
-        assert "uefi" in driver.guest(UUID).features
+        assert driver.guest(UUID).traits.has_uefi
         assert read_variables(driver.folder / UUID) != (folder / "firmware/AAVMF_VARS.fd").read_bytes()
         driver.delete(UUID)
         assert list(driver.folder.iterdir()) == []

@@ -13,15 +13,13 @@ from fleet.agent.full_pools import FullPoolWatch
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.oom_kills import OomKills
-from fleet.model.board import BOARD
 from fleet.model.disks import with_root
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.features import Feature
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations.engine.guest_facts import SEED_OFFSET, facts_of
+from fleet.services.operations.engine.guest_facts import facts_of
 from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors
 
@@ -68,7 +66,6 @@ class GuestWatcher:
         self._facts: dict[str, Mapping[str, Any]] = {}
         self._followed: dict[str, resize.Followed] = {}
         self._shutting_down_since: dict[str, float] = {}
-        self._reported: dict[str, Mapping[str, Any]] = {}  # the facts that this process has sent last
 
     def poll(self) -> bool:
         """Update the ledger once. False: something differed or failed, so poll again soon."""
@@ -173,7 +170,6 @@ class GuestWatcher:
         self._domains = {domain.uuid: domain for domain in listed if domain.owned}
         self._facts = {uuid: facts for uuid, facts in self._facts.items() if uuid in self._domains}
         self._followed = {uuid: followed for uuid, followed in self._followed.items() if uuid in self._domains}
-        self._reported = {uuid: facts for uuid, facts in self._reported.items() if uuid in self._domains}
         self._time_shutdowns(listed)
         self.oom_kills.observe(listed)
         return {domain.uuid: self._sight_of(domain) if domain.owned else None for domain in listed}
@@ -226,10 +222,7 @@ class GuestWatcher:
         self._facts[guest.uuid] = facts
         if facts == guest.facts:
             return differed
-        if self._reported.get(guest.uuid) == facts and _lacks_only_newer_facts(guest.facts, facts):
-            return differed
         self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
-        self._reported[guest.uuid] = facts
         return differed or domain.is_sleepy  # its idle time counts from the poll that shows this write
 
     def _report_sizes(self, guest: Guest, domain: Domain) -> None:
@@ -275,16 +268,6 @@ class GuestWatcher:
         if guest.state is InstanceState.STOPPED and domain.paused_by == PauseReason.USER:
             return None
         return domain.paused_by
-
-
-def _lacks_only_newer_facts(stored: Mapping[str, Any], reported: Mapping[str, Any]) -> bool:
-    """compat(0.4.0): an earlier API drops what it does not know, and would get a call for each guest at each poll."""
-    newer_names = (SEED_OFFSET, BOARD, "io_thread", "networks", "virtual_hardware")
-    newer_facts = {name: reported[name] for name in newer_names if name in reported}
-    lacking = set(reported.get("features", ())).symmetric_difference(stored.get("features", ()))
-    if not lacking <= {Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID}:
-        return False
-    return {**reported, "features": None} == {**newer_facts, **stored, "features": None}
 
 
 def _has_listed_disks(guest: Guest, domain: Domain, real_gb: Mapping[str, int]) -> bool:

@@ -24,7 +24,7 @@ from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
 from fleet.model.display import NoScreen
-from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
+from fleet.model.domain import Domain, DomainRecord, GuestTraits, HasRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
@@ -198,7 +198,7 @@ class DiskSource:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestInfo:
     machine: str = ""
-    features: tuple[str, ...] = ()  # what its domain needs of any other node; values of `Feature`
+    traits: GuestTraits = field(default_factory=GuestTraits)
     cpu_features: tuple[str, ...] = ()  # what a migration needs of the other node; see `model/cpu_features.py`
     panic_device: bool = False
     board_version: int = FIRST_BOARD_VERSION

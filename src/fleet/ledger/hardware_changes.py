@@ -9,7 +9,7 @@ from fleet.ledger import variable_resets
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature, lacking_in_words
+from fleet.model.features import lacking_in_words
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import InstanceState
 
@@ -28,7 +28,7 @@ def require_changeable(
     """`workers` are the reports of the nodes on which the instance is charged. A simulated node has none."""
     image = images.by_id(conn, before.image_id) if before.image_id else None
     implied = image.firmware if image else Firmware.BIOS
-    if Feature.UEFI in before.guest.get("features", ()):
+    if before.guest.get("has_uefi"):
         implied = Firmware.UEFI
     after.virtual_hardware.require_possible(
         arch=image.arch if image else before.request.get("arch", ""), implied=implied
@@ -44,8 +44,6 @@ def require_changeable(
     if before.state is InstanceState.LOST:  # its next node is chosen for the new hardware
         return
     added = after.virtual_hardware.features - before.virtual_hardware.features
-    if "variables_reset" in changed and "variables_reset" in after.request:
-        added.add(Feature.DRIVES)  # compat(0.4.0): its workers reset nothing
     for worker in workers:
         lacking = sorted(added.difference(worker.get("features", ())))
         if lacking:

@@ -9,6 +9,7 @@ from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
+from fleet.model.present_hardware import features_of_guest
 from fleet.model.secure_boot import require_checkable
 
 
@@ -16,16 +17,15 @@ def require_consistent(conn: Connection, before: InstanceView, after: InstanceVi
     """For an update of the virtual hardware, under the locks of `updates.py`."""
     image = images.by_id(conn, before.image_id) if before.image_id else None
     firmware = after.virtual_hardware.firmware
-    features = before.guest.get("features", ())
     require_checkable(firmware, image)
     if "variables_reset" not in after.request:
         was_pending = "variables_reset" in before.request
         is_new = before.virtual_hardware.firmware is not GuestFirmware.SECURE or was_pending
-        if firmware is GuestFirmware.SECURE and is_new and Feature.SECURE_BOOT not in features:
+        if firmware is GuestFirmware.SECURE and is_new and Feature.SECURE_BOOT not in features_of_guest(before.guest):
             problem = "is required for Secure Boot, whose keys come only with new UEFI variables"
             raise invalid("reset_variables", f"{problem}; add --reset-variables, or choose the firmware uefi")
     elif after.request["variables_reset"] != before.request.get("variables_reset"):
-        implies_uefi = Feature.UEFI in features or (image is not None and image.firmware is Firmware.UEFI)
+        implies_uefi = before.guest.get("has_uefi") or (image is not None and image.firmware is Firmware.UEFI)
         if firmware is GuestFirmware.BIOS or (firmware is None and not implies_uefi):
             raise invalid("reset_variables", "a guest that boots with bios uses no UEFI variables")
         if before.protected and after.protected:

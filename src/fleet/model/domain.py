@@ -7,13 +7,10 @@ from typing import Any, Self
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_files, with_root
-from fleet.model.features import DEVICE_FEATURES, Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.present_hardware import as_fact
 from fleet.model.rescue import Rescue
 from fleet.model.stored_request import StoredRequest
-from fleet.model.virtual_hardware import VirtualHardware
 
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
 GUESTS_LISTED_MAX = 100
@@ -71,6 +68,23 @@ class DomainRecord:
     protected: bool = False
     user_data_sha256: str = ""
     disk_ids: DiskIds | None = None  # compat(0.3.0): its API sends none
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuestTraits:
+    """How a guest was made, so that each later domain of it is made likewise. `Domain` explains the fields."""
+
+    has_uefi: bool = False
+    had_tpm: bool = False
+    own_disk: bool = False
+    seed_version: int = 1
+    has_new_machine_id: bool = False
+
+    def as_facts(self) -> dict[str, Any]:
+        """The ledger keeps each field that differs from its default among the guest's facts."""
+        return {
+            part.name: getattr(self, part.name) for part in fields(self) if getattr(self, part.name) != part.default
+        }
 
 
 class HasRecord:
@@ -171,22 +185,14 @@ class Domain(HasRecord):
         return self.hardware != held and (bool(self.hardware) or self.state is DomainState.RUNNING)
 
     @property
-    def features(self) -> tuple[str, ...]:
-        """What it needs of any other node; values of `Feature`."""
-        is_needed = {
-            Feature.UEFI: self.has_uefi and not self.adopted,
-            Feature.TPM: self.had_tpm,
-            Feature.ADDRESSES: self.seed_version >= 2,
-            Feature.GATEWAY_ROUTES: self.seed_version >= 3,
-            Feature.PORTABLE_SEED: self.seed_version >= 5,
-            Feature.NEW_MACHINE_ID: self.has_new_machine_id,
-            Feature.SNAPSHOTS: self.own_disk,
-            Feature.DATA_DISKS: bool(self.data_disks),
-        }
-        if self.present_hardware:
-            of_devices = VirtualHardware(**as_fact(self.present_hardware)).features
-            is_needed |= {feature: feature in of_devices for feature in DEVICE_FEATURES}
-        return tuple(feature.value for feature in is_needed if is_needed[feature])
+    def traits(self) -> GuestTraits:
+        return GuestTraits(
+            has_uefi=self.has_uefi and not self.adopted,
+            had_tpm=self.had_tpm,
+            own_disk=self.own_disk,
+            seed_version=self.seed_version,
+            has_new_machine_id=self.has_new_machine_id,
+        )
 
     @classmethod
     def from_json(cls, entry: Mapping[str, Any]) -> Self:

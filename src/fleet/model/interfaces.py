@@ -1,20 +1,21 @@
 """The network interfaces of a guest. The version of its seed says how they are described.
 
-| version | made by a worker            | MAC addresses                    | DHCP knows the guest by |
-|---------|-----------------------------|----------------------------------|-------------------------|
-| 1       | without `Feature.ADDRESSES` | `52:54:00` and 24 bits of a hash | what its image chooses  |
-| 2       | with it                     | as named, or `0e` and 40 bits    | its MAC address         |
+| version | MAC addresses                    | DHCP knows the guest by |
+|---------|----------------------------------|-------------------------|
+| 1       | `52:54:00` and 24 bits of a hash | what its image chooses  |
+| 2       | as named, or `0e` and 40 bits    | its MAC address         |
 
-Version 3 is version 2 with host routes to a gateway outside the guest's subnets. A worker with `Feature.GATEWAY_ROUTES`
-makes it, and only for a guest that has such a gateway.
+Only guests that 0.1.0 has made are of version 1.
 
-Version 4 is version 3 with vendor data that makes cloud-init configure the network at each boot. A worker with
-`Feature.INTERFACES` makes it, for a request that has `interfaces`.
+Version 3 is version 2 with host routes to a gateway outside the guest's subnets, for a guest that has one.
+
+Version 4 is version 3 with vendor data that makes cloud-init configure the network at each boot. It is for a request
+that has `interfaces`.
 
 Version 5 is version 3 or 4 in the form that all renderers of cloud-init can apply, and in which a filtered interface
-takes only what its filter passes. A worker with `Feature.PORTABLE_SEED` makes it for a new guest whose seed it changes.
+takes only what its filter passes. A new guest gets it if that changes its seed.
 
-A guest with `interfaces` adopts the newest version that its node knows when it starts. Any other guest keeps its
+A guest with `interfaces` adopts the newest version when it starts. Any other guest keeps its
 version, because its owner may have edited the settings that cloud-init wrote at its first boot.
 """
 
@@ -29,6 +30,8 @@ from fleet.model.fixed_addresses import without_prefix
 from fleet.model.stored_request import StoredRequest
 
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
+DERIVED_MACS_VERSION: Final = 2
+GATEWAY_ROUTES_VERSION: Final = 3
 PORTABLE_SEED_VERSION: Final = 5
 
 
@@ -38,7 +41,7 @@ class Interface:
     addresses: tuple[str, ...] = ()  # each with the length of its prefix
     gateways: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
-    search: tuple[str, ...] = ()  # only a worker with `Feature.DNS_SEARCH` gets any
+    search: tuple[str, ...] = ()
     network: str = ""  # empty: the node's first
     slot: int | None = None  # None: its seed is of version 2 or 3, where the position counts
     automatic: bool = False  # fleet has chosen one of its addresses
@@ -84,6 +87,11 @@ def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
         )
         interfaces.append(interface)
     return tuple(interfaces)
+
+
+def seed_version_of(facts: Mapping[str, Any]) -> int:
+    """Return the version of a guest that its node has reported."""
+    return int(facts.get("seed_version", 1))
 
 
 def derived_mac(uuid: str, slot: int) -> str:

@@ -76,12 +76,9 @@ def not_open(namespace: str | None, name: str) -> Forbidden:
     return Forbidden(f"network {name} is not open to namespace {namespace}; {advice}")
 
 
-def missing_features(network: ClusterNetwork, offer: Offer) -> list[str]:
-    """Return what a node lacks for a new interface on the network."""
-    if network.range is None:
-        return []
-    needed = [Feature.INTERFACES, Feature.FILTER] if network.filter else [Feature.INTERFACES]
-    return [feature.value for feature in needed if feature not in offer.features]
+def lacks_filter(network: ClusterNetwork, offer: Offer) -> bool:
+    """Whether a new interface on the network gets a filter that the node cannot apply."""
+    return network.range is not None and network.filter and Feature.FILTER not in offer.features
 
 
 def may_change(networks: Networks, old: str, new: str) -> bool:

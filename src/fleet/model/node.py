@@ -63,6 +63,7 @@ class Offer:
     closed_networks: tuple[str, ...] = ()  # tenants need a cluster network on them
     absent_default: tuple[str, ...] = ()  # its first network, while that is down and so not in `networks`
     same_bridge: tuple[str, ...] = ()  # for each bridge with several names: these names, separated by commas
+    worker_lacks: tuple[str, ...] = ()  # stored(0.5.0): see `placement/retired_features.py`
 
     @classmethod
     def reported(cls, abilities: Mapping[str, Any]) -> Self:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pydantic
 
-from fleet.model.features import Feature
+from fleet.model.features import DEVICE_FEATURES, Feature
 from fleet.model.guest_devices import GuestFirmware, GuestOs
 from fleet.model.image import Firmware
 from fleet.model.stored_request import StoredRequest
@@ -36,9 +36,21 @@ def present_in(facts: Mapping[str, Any], record: VirtualHardware) -> VirtualHard
     present = VirtualHardware.of({"virtual_hardware": facts.get(FACT, {})})
     firmware = present.firmware or record.firmware
     if record.firmware and not present.firmware and facts.get("machine"):  # a simulated guest has no machine
-        firmware = GuestFirmware.UEFI if Feature.UEFI in facts.get("features", ()) else GuestFirmware.BIOS
+        firmware = GuestFirmware.UEFI if facts.get("has_uefi") else GuestFirmware.BIOS
     system = present.os if GuestOs.WINDOWS in {present.os, record.os} else record.os  # the others have equal domains
     return present.model_copy(update={"os": system, "firmware": firmware, "seed": record.seed})
+
+
+def features_of_guest(facts: Mapping[str, Any]) -> list[str]:
+    """Return what a guest's present domain needs of any other node; values of `Feature`."""
+    needed = set()
+    if FACT in facts:
+        needed = VirtualHardware.of({"virtual_hardware": facts[FACT]}).features.intersection(DEVICE_FEATURES)
+    if facts.get("has_uefi"):
+        needed.add(Feature.UEFI)
+    if facts.get("had_tpm"):  # its state goes along, even if the device is off now
+        needed.add(Feature.TPM)
+    return sorted(feature.value for feature in needed)
 
 
 def pending_changes(facts: Mapping[str, Any], record: VirtualHardware) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final, NamedTuple, Self
 from pydantic import Field
 
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
+from fleet.model.features import Feature, lacking_in_words
 from fleet.model.input_errors import invalid
 from fleet.model.json_schemas import without_default
 
@@ -36,15 +36,6 @@ class RateLimits(NamedTuple):
     @property
     def on_disks(self) -> bool:
         return bool(self.disk_iops or self.disk_rate_mb)
-
-    @property
-    def features(self) -> list[str]:
-        needed = []
-        if self.on_disks:
-            needed.append(Feature.DISK_LIMITS.value)
-        if self.network_rate_mb:
-            needed.append(Feature.NETWORK_LIMITS.value)
-        return needed
 
 
 LIMIT_FIELDS: Final = RateLimits._fields
@@ -77,7 +68,6 @@ def require_enforceable(request: Mapping[str, Any], worker: Mapping[str, Any] | 
     names = unlimitable(wanted, offered, worker.get("user_networks", ()))
     if limits.network_rate_mb and names:
         raise invalid("network_rate_mb", user_network_problem(names[0]))
-    for feature in limits.features:
-        if feature not in worker.get("features", ()):
-            causes = "its worker is too old, or its libvirt is unprivileged"
-            raise Conflict(f"the instance's node lacks the feature `{feature}`: {causes}", feature=feature)
+    feature = Feature.NETWORK_LIMITS
+    if limits.network_rate_mb and feature not in worker.get("features", ()):
+        raise Conflict(f"the instance's node lacks {lacking_in_words([feature])}", feature=str(feature))

@@ -38,7 +38,8 @@ from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape,
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
-from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate, RateLimits
+from fleet.model.present_hardware import features_of_guest
+from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate
 from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
 from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
@@ -564,7 +565,8 @@ def with_restart(request: InstanceRequest, default_restart: str) -> InstanceRequ
 
 def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a `PlacementRequest` that follow from what a node has reported about an existing guest."""
-    return {name: facts[name] for name in ("machine", "features") if facts.get(name)}
+    needs = {"machine": facts.get("machine"), "features": features_of_guest(facts)}
+    return {name: value for name, value in needs.items() if value}
 
 
 class PlacementRequest(InstanceRequest):
@@ -619,42 +621,21 @@ class PlacementRequest(InstanceRequest):
 
     @property
     def needed_features(self) -> set[str]:
-        """What the worker of its node must be able to do."""
+        """What the host of its node must have."""
         if self.external:
             return set()
         needed = set(self.features)
-        if self.fixed_addresses:
-            needed.add(Feature.ADDRESSES.value)
-        if any(fixed.search for fixed in self.fixed_addresses.values()):
-            needed.add(Feature.DNS_SEARCH.value)
-        if self.interfaces:
-            needed.add(Feature.INTERFACES.value)
-        if self.identity is not None:
-            needed.add(Feature.IDENTITY.value)
         if any(settings.filtered for settings in self.interfaces.values()):
             needed.add(Feature.FILTER.value)
         firmware = self.virtual_hardware.disk_firmware or (self.image_needs and self.image_needs.firmware)
         if firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
-        if self.cdroms or self.has_chosen_hardware or self.variables_reset:
-            needed.add(Feature.DRIVES.value)
+        if self.has_chosen_hardware:
             needed.update(feature.value for feature in self.virtual_hardware.features)
-        if self.restart is RestartPolicy.ON_FAILURE:
-            needed.add(Feature.RESTART.value)
-        if self.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
-            needed.add(Feature.SHUTDOWN_TIMEOUT.value)
         if self.snapshot or self.snapshot_every_seconds:
             needed.add(Feature.SNAPSHOTS.value)
-        if self.disk_iops or self.disk_rate_mb or self.network_rate_mb:
-            needed.update(RateLimits.of(vars(self)).features)
-        if self.custom_resources:
-            needed.add(Feature.CUSTOM_RESOURCES.value)
-        if self.dedicated or self.huge_pages_mb or self.device_names:
-            needed.add(Feature.HARDWARE.value)
-        if self.data_disks:
-            needed.add(Feature.DATA_DISKS.value)
-        if self.pool != DEFAULT_POOL:
-            needed.add(Feature.ROOT_POOL.value)
+        if self.network_rate_mb:
+            needed.add(Feature.NETWORK_LIMITS.value)
         return needed
 
     @property

@@ -44,7 +44,7 @@ class Role(Enum):
     NONE = auto()  # it is not even stored with the decision
     LABEL = auto()  # describes the instance, and asks nothing of a node
     ONE_OFF = auto()  # applies to this placement, and not to a restart elsewhere
-    CONSTRAINT = auto()  # can rule out or prefer a node, if only because its worker needs a `Feature`
+    CONSTRAINT = auto()  # can rule out or prefer a node, if only because its host needs a `Feature`
     NODE_KIND = auto()  # a constraint that a spawned node must meet too
     GPU = auto()
     SIZE = auto()

@@ -81,7 +81,6 @@ class VirtualHardware(StrictModel):
     def features(self) -> set[Feature]:
         """What a node needs to give a guest this hardware."""
         is_needed = {
-            Feature.DRIVES: vars(self) != vars(DEFAULT_VIRTUAL_HARDWARE),
             Feature.GUEST_OS: self.os is GuestOs.WINDOWS,
             Feature.SATA: self.disk_bus is DiskBus.SATA,
             Feature.E1000E: self.nic_model is NicModel.E1000E,
@@ -90,7 +89,6 @@ class VirtualHardware(StrictModel):
             Feature.SECURE_BOOT: self.firmware is GuestFirmware.SECURE,
             Feature.TPM: self.tpm,
             Feature.CLOCK: self.clock != UTC_CLOCK,
-            Feature.SERIAL: bool(self.serial),
         }
         return {feature for feature, needed in is_needed.items() if needed}
 

@@ -10,7 +10,7 @@ from fleet.placement.explain.ruled_out import listed, predicate, stage_words
 _TENANT_CODE: Final = re.compile(r"\b[a-z]+(?:_[a-z]+)+; (?=0 of \d|the |node )")
 _COUNTS: Final = re.compile(r"\b0 of (\d+) nodes fit: ([^;\n]*)")
 _COUNT: Final = re.compile(r"(\d+) (\w+)(?: \((.*)\))?")
-_LACKING: Final = re.compile(r"(\d+) ((?:without|too old) .*)")
+_LACKING: Final = re.compile(r"(\d+) ((?:without|too old) .*)")  # stored(0.5.0): its summaries say "too old"
 _OUTER_COMMA: Final = re.compile(r", (?=\d)(?![^(]*\))")
 _FIGURES: Final = re.compile(r"([\w/.-]+) \(limit (\d+), used (\d+), requested (\d+)\)")
 _BARE_CODE: Final = re.compile(r"[a-z]+(?:_[a-z]+)+")

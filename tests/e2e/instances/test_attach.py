@@ -76,7 +76,6 @@ def test_only_owner_and_admin_attach_and_each_is_audited_without_content(rig, te
         ("real", "stopped", 409, "the instance is stopped; start it"),
         ("real", "creating", 409, "only a running guest"),
         ("simulated", "running", 409, "runs no real guests"),
-        ("old", "running", 409, "lacks the feature `attach`"),
         ("silent", "running", 503, "(sf-worker) does not run"),
     ],
 )

@@ -115,7 +115,6 @@ def test_only_owner_and_admin_see_it_and_nothing_of_it_is_stored(rig, tenant, na
         ("real", "stopped", None, "the instance is stopped; start it", None),
         ("real", "creating", None, "only a running guest has a screen", None),
         ("simulated", "running", None, "has no screen: its node is simulated", "no_display"),
-        ("old", "running", None, "lacks the feature `screen`", None),
         ("real", "running", NoScreen.NO_DISPLAY, "has no display", "no_display"),
         ("real", "running", NoScreen.NEEDS_RESTART, "needs one stop and start", "needs_restart"),
     ],

@@ -27,7 +27,7 @@ from tests.support.ledger import fleet_setup
 pytestmark = pytest.mark.system
 
 SECONDS_MAX = 60
-WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "features": ["screen"]}
+WORKER = {"version": "libvirt 9.0", "networks": ["lan"]}
 PICTURE = PNG_SIGNATURE + random.Random(1).randbytes(1_500_000) + PNG_END  # three windows
 ENTER = {"keys": ["enter"]}
 
@@ -89,7 +89,7 @@ def rig(tmp_path_factory, redis_server):
         api = stack.enter_context(Served(folder, f"sqlite:///{folder}/fleet.db", redis.url(), workers=1))
         db = stack.enter_context(closing(Database(api.database_url)))
         admin = stack.enter_context(api.admin())
-        for name, worker in {"real": WORKER, "old": {**WORKER, "features": []}, "simulated": None}.items():
+        for name, worker in {"real": WORKER, "simulated": None}.items():
             api.node(name, worker=worker, cpu_threads=512, cpu_schedulable=500)
         driver = Driver()
         stack.enter_context(serving_consoles(redis.url(), node_registry.get(db, "real").node_id, driver))
@@ -152,7 +152,6 @@ def test_strangers_nodes_and_read_only_keys_get_nothing(rig, tenant, namespace, 
         ("real", "stopped", "the instance is stopped; start it"),
         ("real", "running", "the guest has no display"),
         ("simulated", "running", "runs no real guests"),
-        ("old", "running", "lacks the feature `screen`"),
     ],
 )
 def test_refusal_says_why(rig, node, state, words):

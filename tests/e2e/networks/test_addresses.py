@@ -4,7 +4,7 @@ import re
 
 from tests.support.api.served import assert_problem
 
-WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "features": ["addresses"]}
+WORKER = {"version": "libvirt 9.0", "networks": ["lan"]}
 SMALL = {"cpus": 1, "memory_mb": 64, "networks": ["lan"]}
 
 

@@ -9,7 +9,7 @@ def test_network_is_restricted_opened_and_filled(served, owner, admin, fleet, ne
     node = new_name("host")
     vlan = new_name("vlan")
     name = new_name("prod")
-    served.node(node, worker={"version": "9", "networks": ["lan", vlan], "features": ["interfaces", "filter"]})
+    served.node(node, worker={"version": "9", "networks": ["lan", vlan], "features": ["filter"]})
     path = f"/networks/{name}"
     body = {"name": name, "node_network": vlan, "namespaces": ["system"]}
     guest = {"cpus": 1, "memory_mb": 64, "networks": [name], "placement": {"node": node}}

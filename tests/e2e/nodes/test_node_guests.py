@@ -31,14 +31,14 @@ def test_node_shows_worker_report(served: Served, admin: As, fleet: Callable[...
     with closing(Database(served.database_url)) as db:
         assert node_registry.report_worker(db, libvirt_node, WORKER)
 
-    unknown_to_older_workers = {
+    defaults = {
         "cpu_features": [],
         "emulated": False,
         "features": [],
         "user_networks": [],
         "closed_networks": [],
     }
-    assert admin.get(f"/nodes/{libvirt_node}").json()["worker"] == WORKER | unknown_to_older_workers
+    assert admin.get(f"/nodes/{libvirt_node}").json()["worker"] == WORKER | defaults
     shown = fleet("node", "show", libvirt_node).out
     assert "q1 q2 q3 q4 and 1 more" in shown
     assert "no worker" not in shown

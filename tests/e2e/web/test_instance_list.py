@@ -80,7 +80,7 @@ def test_last_snapshots_of_all_rows_take_one_request(served: Served, admin: As, 
 
 def test_one_search_finds_instances_addresses_and_nodes(served: Served, admin: As, page: Page, new_name: Names) -> None:
     node = new_name("node")
-    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["addresses"]})
+    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"]})
 
     def create(name: str, address: str) -> str:
         fixed = {"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": [f"{address}/24"]}}}

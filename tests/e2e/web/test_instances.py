@@ -102,7 +102,7 @@ def test_lists_name_instances_and_show_addresses_without_a_request_for_each_row(
 ) -> None:
     node = new_name("node")
     name = new_name("web")
-    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["addresses"]})
+    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"]})
     request = {"name": name, "cpus": 1, "memory_mb": 64, "placement": {"node": node}}
     fixed = {"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": ["192.0.2.77/24"]}}}
     created = admin.post("/instances", {**request, **fixed, "tags": {"role": "a-long-value"}})
@@ -154,7 +154,7 @@ def test_placement_is_one_line_whose_stages_are_read_when_it_opens(
 def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, page: Page, new_name: Names) -> None:
     xterm = required(XTERM).folder
     node = new_name("node")
-    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach"]})
+    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"]})
     uuid = admin.post("/instances", {"cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()["uuid"]
     page.send("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
     with (

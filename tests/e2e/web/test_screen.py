@@ -115,16 +115,13 @@ def test_each_refusal_has_its_words(served: Served, admin: As, page: Page, new_n
     page.activate("Open screen")
     page.sees("its node is simulated")
 
-    on_old_worker = guest_on_new_node(worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach"]})
-    set_state(on_old_worker, "stopped")
-    page.visit(f"instances/{on_old_worker}?tab=console")
+    stopped = guest_on_new_node(worker={"version": "libvirt 9.0", "networks": ["lan"]})
+    set_state(stopped, "stopped")
+    page.visit(f"instances/{stopped}?tab=console")
     page.activate("Open screen")
     page.sees("Waiting to connect: the guest is stopped")
     assert Frame(page, "/screen/").run("origin") == "null"
     assert page.fits()
-    set_state(on_old_worker, "running")
-    page.sees("No screen: ")
-    assert "upgrade" in page.texts("guest-screen [role=alert]")[0]
 
 
 def test_line_ends_before_a_frame_that_reads_nothing_fills_the_memory(served: Served, page: Page) -> None:

@@ -14,7 +14,6 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.features import Feature
 from fleet.model.guest import user_data_digest
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import WorkResult
@@ -184,25 +183,6 @@ def test_user_data_of_a_rebuilt_instance_returns_from_its_seed(
     look(rig, guest)
 
     assert rig.instance(guest).request["user_data"] == "#!/bin/sh"
-
-
-def test_newer_facts_are_sent_only_once_to_an_api_that_drops_them(rig: Rig, guest: str, monkeypatch) -> None:
-    info = GuestInfo(machine="pc-q35-7.2", seed_utc_offset_seconds=3600, io_thread=True, networks=("lan",))
-    info = replace(info, features=(Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID))
-    monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _, __: info)
-    node = rig.instance(guest).node
-    watcher = GuestWatcher(rig.as_node(node), node, rig.driver(node))
-    watcher.poll()
-    assert rig.instance(guest).guest["seed_utc_offset_seconds"] == 3600
-    fleet_setup.execute(
-        rig.db,
-        "UPDATE instances SET guest = JSON_REMOVE(guest, '$.seed_utc_offset_seconds', '$.io_thread', '$.networks')",
-    )
-    fleet_setup.execute(rig.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.features')")
-
-    watcher.poll()
-
-    assert "seed_utc_offset_seconds" not in rig.instance(guest).guest
 
 
 def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -158,7 +158,7 @@ def test_clone_moves_out_thin_and_whole(drivers, ceph, access):
     move_root(here, UUID, "default")
 
     assert names_in(ceph, access) == []
-    assert "snapshots" in here.guest(UUID).features
+    assert here.guest(UUID).traits.own_disk
     here.delete(UUID, keep_disks=True)
     here.create(replace(spec, pool="default", reuses_disk=True))  # the ledger has not heard of its own disk
     [file] = (here.folder / UUID).glob("disk.*")

@@ -134,7 +134,7 @@ def test_killed_restore_of_one_data_disk_never_touches_the_root_disk(site: Resto
         assert site.contents() in (OLD, restored), step
         assert (site.defined(), site.leftovers()) == (set(site.contents()), []), step
     assert site.contents() == restored
-    assert "snapshots" not in site.driver.guest(UUID).features
+    assert not site.driver.guest(UUID).traits.own_disk
 
 
 @pytest.mark.parametrize("is_started", [True, False])

@@ -197,7 +197,7 @@ def test_batch_shares_a_transaction_until_the_range_is_short(ctx):
 
 def test_node_without_filter_gets_no_guest_until_the_filter_is_off(db, ctx):
     source = running(ctx, {})
-    offer(ctx, "a", "lan", features=("interfaces",))
+    offer(ctx, "a", "lan", features=())
     define(ctx, **THREE)
 
     refusal = refused(create(ctx, PROD))

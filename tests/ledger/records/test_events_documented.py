@@ -50,7 +50,6 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.features import Feature
 from fleet.model.fencing import FenceAction
 from fleet.model.hardware import CellOffer, DeviceGroup, HardwareOffer, PciDevice
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -549,7 +548,7 @@ def attached(db: Database) -> None:
     only_channel = Mock(join=lambda _group: 1, count=lambda _group: 0)
     ctx = replace(context(db), open_console=lambda *_: only_channel, ask=lambda *_: {})
     made = created(ctx)
-    node_registry.report_worker(db, made.node, {"version": "libvirt 9.0", "features": [Feature.ATTACH, Feature.SCREEN]})
+    node_registry.report_worker(db, made.node, {"version": "libvirt 9.0"})
     instance = replace(instances.get(db, made.uuid), state=InstanceState.RUNNING)
     for kind in (SessionKind.SERIAL, SessionKind.SCREEN):
         attach.detach(ctx, attach.attach(ctx, Caller(namespace="system", key="a"), instance, kind), Ending.DETACHED)
@@ -559,7 +558,7 @@ def attached(db: Database) -> None:
 
 def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     control = NodeScope(db, context(db))
-    control.call(guests.report_worker, "good", Abilities(version="1", features=("restart",), networks=("lan",)))
+    control.call(guests.report_worker, "good", Abilities(version="1", networks=("lan",)))
     ctx = context(db)
     hypervisor = SimulatedHypervisor(folder / "halted.json")
     worker = worker_of(ctx, lambda _node: hypervisor)

@@ -21,7 +21,7 @@ from tests.support.services import placement_setup
 
 CEILINGS = "/auth/namespaces/shop/ceilings"
 SIZE = {"cpus": 1, "memory_mb": 128, "disk_gb": 1}
-WORKER = {"networks": ["lan", "nat"], "user_networks": ["nat"], "forks": True, "features": RateLimits(1, 1, 1).features}
+WORKER = {"networks": ["lan", "nat"], "user_networks": ["nat"], "features": ["network_limits"]}
 
 
 @pytest.fixture
@@ -116,11 +116,11 @@ def test_rate_depends_on_the_guests_network_after_the_default_has_changed(db, ad
     assert limits_at(admin, path).network_rate_mb == rate
 
 
-def test_older_worker_gets_no_limit(db, admin):
+def test_unprivileged_libvirt_gets_no_network_limit(db, admin):
     node_registry.report_worker(db, "n1", WORKER | {"features": []})
 
-    assert admin.patch(create(admin), json={"disk_iops": 5}).json()["feature"] == "disk_limits"
-    assert admin.post("/instances", json=SIZE | {"disk_iops": 5}).json()["stage"] == "features"
+    assert admin.patch(create(admin), json={"network_rate_mb": 5}).json()["feature"] == "network_limits"
+    assert admin.post("/instances", json=SIZE | {"network_rate_mb": 5}).json()["stage"] == "features"
 
 
 def test_waiting_instance_takes_a_limit(db, admin):

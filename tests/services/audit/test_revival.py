@@ -205,17 +205,6 @@ def test_guest_stays_with_its_surviving_local_disk(site):
     assert ledger_state(site, uuid) == ("error", "n1", 0)
 
 
-def test_old_worker_gets_no_revival(site):
-    uuid = saved(site, image="")
-    wipe(site)
-    node_registry.report_worker(site.db, "n1", {"version": "9.0.0", "features": ["snapshots"]})
-
-    (blocked,) = revived(site)
-
-    assert "lacks the feature `revive`" in blocked.note
-    assert operations.unfinished(site.db, uuid) == []
-
-
 def publish_ceph(site, cluster, *names, addresses=()):
     pool = PoolSample(
         storage="ceph", total_gb=100, foreign_gb=0, identity=f"{cluster}/1/id", client_addresses=addresses

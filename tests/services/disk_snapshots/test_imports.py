@@ -93,7 +93,7 @@ def test_architecture_and_firmware_reach_placement_even_after_a_rebuild(site: Ou
     request = InstanceRequest(cpus=1, memory_mb=64, snapshot="moved")
     placement = placement_request("ci", *with_image(site.context, "ci", request))
 
-    assert (placement.needed_arch, placement.needed_features) == ("arm64", {"uefi", "snapshots", "data_disks"})
+    assert (placement.needed_arch, placement.needed_features) == ("arm64", {"uefi", "snapshots"})
 
 
 def test_only_the_announced_and_self_contained_files_are_stored(site: Outage, tenant: Tenant, tmp_path: Path) -> None:

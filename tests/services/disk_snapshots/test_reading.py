@@ -10,11 +10,10 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.disk_snapshot import DiskSnapshot
-from fleet.model.errors import Conflict, WorkerSilent
+from fleet.model.errors import WorkerSilent
 from fleet.model.units import GIB
 from fleet.services.access.authentication import Caller
 from fleet.services.disk_snapshots import catalogue, reading, verification
@@ -67,13 +66,6 @@ def start_of(site: Outage, uuid: str) -> bytes:
 def restoring(site: Outage, snapshot: DiskSnapshot, name: str = "increment") -> str:
     stop(site, snapshot.instance_uuid)
     return restore_instance(site.context, snapshot.instance_uuid, None, name).operation_id
-
-
-def upgrade_only(site: Outage, *upgraded: str) -> None:
-    for node in site.described:
-        features = ["snapshots", "increments"] if node.name in upgraded else ["snapshots"]
-        node_registry.report_worker(site.db, node.name, {"version": "9.0.0", "features": features, "evacuates": True})
-    site.context.views.peek()  # reads the reports
 
 
 def test_restore_and_create_join_the_chain(site: Outage, increment: DiskSnapshot) -> None:
@@ -134,19 +126,7 @@ def test_range_needs_the_lease_and_a_file_of_the_chain(site: Outage, increment: 
     assert stranger.get(f"/snapshots/{increment.uuid}/files/{full.id}?offset=0&count=3").status_code == 404
 
 
-def test_node_of_an_older_release_gets_only_full_copies(site: Outage, increment: DiskSnapshot) -> None:
-    upgrade_only(site, "n2")
-
-    with pytest.raises(Conflict, match="lacks the feature `increments`"):
-        restoring(site, increment)
-    assert restore_instance(site.context, increment.instance_uuid, None, "full").operation_id
-    created = [site.create(f"copy-{number}", snapshot="increment") for number in range(3)]
-    assert {site.instance(copy.uuid).node for copy in created} == {"n2"}
-
-
-@pytest.mark.parametrize(("upgraded", "node"), [([], "n1"), (["n2"], "n2")])
-def test_evacuation_waits_for_a_node_that_reads_increments(site: Outage, increment, upgraded, node) -> None:
-    upgrade_only(site, *upgraded)
+def test_evacuation_joins_the_chain(site: Outage, increment: DiskSnapshot) -> None:
     site.context = replace(site.context, ask=Mock(side_effect=WorkerSilent("the node is off")))
 
     task = site.evacuate(restore=True)
@@ -154,11 +134,8 @@ def test_evacuation_waits_for_a_node_that_reads_increments(site: Outage, increme
         task = site.step(task)
         site.work()
 
-    assert site.instance(increment.instance_uuid).node == node
-    if upgraded:
-        assert start_of(site, increment.instance_uuid) == NEWEST
-    else:
-        assert "has a worker of this release" in task.moves[0].why
+    assert site.instance(increment.instance_uuid).node != "n1"
+    assert start_of(site, increment.instance_uuid) == NEWEST
 
 
 def test_new_worker_restores_through_an_older_api(site: Outage, increment: DiskSnapshot, monkeypatch) -> None:

@@ -82,9 +82,6 @@ def test_only_a_guest_without_memory_changes_its_type(site, newer):
     execute(site.db, "UPDATE instances SET sleeping = 1")
     assert isinstance(migrate(), Refusal)
     execute(site.db, "UPDATE instances SET sleeping = 0")
-    report(site, "n1", [OLD, NEW], set(Feature) - {Feature.MACHINE_CHANGE})
-    assert isinstance(migrate(), Refusal)
-    report(site, "n1", [OLD, NEW])
 
     accepted = migrate()
     carry_on(site, accepted.operation_id)

@@ -356,21 +356,6 @@ def test_file_and_api_share_the_limit_of_a_node(db, ctx):
     assert "at most 64 resources" in view.failed["custom_resources"]
 
 
-def test_older_worker_gets_no_custom_resources(db, ctx):
-    node(ctx, "n1", licence=2)
-    uuid = running(ctx, {}).uuid
-    holder = instances.get(db, running(ctx, licences(1)).uuid)
-    node_registry.report_worker(db, "n1", {"features": ["restart"], "resizes": True, "forks": True})
-    ctx.views.peek()
-
-    assert refused(create(ctx, licences(1))).stage == "features"
-    with pytest.raises(Conflict, match="lacks the feature `custom_resources`"):
-        resize_instance(ctx, uuid, {}, resources={"licence": 1})
-    with pytest.raises(Conflict, match="lacks the feature `custom_resources`"):
-        fork.fork(ctx, holder.uuid, fork.fork_request(holder))
-    assert created(ctx, licences(1, external=True)).node == "n1"
-
-
 def test_charge_that_follows_its_domain_takes_resources_even_without_room(db, ctx):
     node(ctx, "n1", licence=2)
     uuid = running(ctx, licences(2)).uuid

@@ -17,7 +17,7 @@ from tests.support.guests.serial_ports import EchoDriver, serving_consoles
 from tests.support.ledger import fleet_setup
 
 SECONDS_MAX = 60
-WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach", "screen"]}
+WORKER = {"version": "libvirt 9.0", "networks": ["lan"]}
 
 
 @dataclass
@@ -83,7 +83,7 @@ def console_rig(folder, redis_program, subject, redis_options=()):
         api = stack.enter_context(Served(folder, f"sqlite:///{folder}/fleet.db", redis.url(), workers=1))
         db = stack.enter_context(closing(Database(api.database_url)))
         admin = stack.enter_context(api.admin())
-        workers = {"real": WORKER, "old": {**WORKER, "features": []}, "silent": WORKER, "simulated": None}
+        workers = {"real": WORKER, "silent": WORKER, "simulated": None}
         for name, worker in workers.items():
             api.node(name, worker=worker, cpu_threads=512, cpu_schedulable=500)
         driver = stack.enter_context(serving_consoles(redis.url(), node_registry.get(db, "real").node_id))

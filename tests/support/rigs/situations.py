@@ -252,7 +252,7 @@ SITUATIONS = {
     "unconfirmed_disks": lambda scene, uuid: scene.store(uuid, "unconfirmed_disks", ["data"]),
     "maintenance": _maintenance,
     "drain": _drain,
-    "old_worker": lambda scene, _uuid: scene.report_features(()),
+    "no_features": lambda scene, _uuid: scene.report_features(()),
     "open_resize": lambda scene, uuid: scene.do(uuid, "resize", disk_gb=4),
     "open_snapshot": lambda scene, uuid: scene.do(uuid, "snapshot"),
     "open_disk_change": lambda scene, uuid: scene.do(uuid, "add_disk", name="other"),

@@ -5,7 +5,7 @@ from tests.support.api.served import Served
 
 
 def add_network_node(served: Served, name: str) -> None:
-    features = [Feature.ADDRESSES, Feature.INTERFACES, Feature.FILTER]
+    features = [Feature.FILTER]
     served.node(
         name, worker={"version": "libvirt 9.0", "networks": ["lan", "trunk-20", "trunk-21"], "features": features}
     )

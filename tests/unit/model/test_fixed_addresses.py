@@ -140,14 +140,10 @@ def test_host_that_only_looks_special_is_accepted(settings):
     assert InstanceRequest.model_validate(body_of(f"lan,{settings}")).fixed_addresses
 
 
-def test_search_domains_are_stored_in_order_and_need_a_worker_that_knows_them():
-    body = body_of("lan,search=Shop.Example.org.,search=example.org")
-
+def test_search_domains_are_stored_in_order():
     assert stored(network=["lan,search=Shop.Example.org.,search=example.org"])["fixed_addresses"] == {
         "lan": {"search": ["shop.example.org", "example.org"]}
     }
-    assert parse_placement_request(body).needed_features == {"addresses", "dns_search"}
-    assert parse_placement_request(body_of(FULL)).needed_features == {"addresses"}
 
 
 @pytest.mark.parametrize(

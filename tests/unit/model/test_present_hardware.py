@@ -7,7 +7,7 @@ from fleet.model.present_hardware import as_booted, as_restored, pending_changes
 from fleet.model.virtual_hardware import VirtualHardware
 
 BIOS = {"machine": "pc-q35-7.2"}
-UEFI = BIOS | {"features": ["uefi"]}
+UEFI = BIOS | {"has_uefi": True}
 SECURE = UEFI | {"virtual_hardware": {"firmware": "secure"}}
 
 

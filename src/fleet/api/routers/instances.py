@@ -64,7 +64,7 @@ from fleet.services.operations.creation.fork import fork, fork_request
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.operations.moves.migration_destinations import ONLY_ADMIN_NAMES_NODE
-from fleet.services.operations.moves.migration_requests import migrate_instance, require_bandwidth_limit
+from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.node import node_queries
 from fleet.services.operations.power.power import change_power
 from fleet.services.scheduling import misspellings
@@ -444,7 +444,6 @@ async def migrate(
     @checked_stop_advice(explain_as_stopped)
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)
-        require_bandwidth_limit(ctx.database, instance, body.bandwidth_mb)
         forecast = Forecast(ctx)
         to = forecast.migrate(instance, body.node, replaces_devices=caller.is_admin)
         acceptance.require_accepted(OperationKind.MIGRATE, acceptance.read_situation(ctx.database, uuid, None))

@@ -103,7 +103,7 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     cpu_models: list[str] = Field([])
     cpu_features: list[str] = Field([], description="what it offers to migrating guests; `tcg:` marks the emulator's")
     emulated: bool = Field(default=False, description="the node has no KVM, so its guests are many times slower")
-    features: list[str] = Field([], description="what it can do beyond older workers, such as `uefi` or `snapshots`")
+    features: list[str] = Field([], description="what its host has that others may lack, such as `uefi` or `tpm`")
 
 
 class HostAnswer(ResponseModel):

@@ -23,7 +23,6 @@ from fleet.api.shakenfist.disks import CDROM, Disk, data_disks_of, without_cdrom
 from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, NO_CONFIGDRIVE, tags_of
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
-from fleet.model.features import Feature
 from fleet.model.guest_devices import DiskBus, GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
@@ -134,7 +133,7 @@ def _as_if_sent(view: InstanceView) -> Sent:
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
-        "uefi": hardware.disk_firmware is Firmware.UEFI or Feature.UEFI in view.guest.get("features", ()),
+        "uefi": hardware.disk_firmware is Firmware.UEFI or "has_uefi" in view.guest,
         "secure_boot": hardware.firmware is GuestFirmware.SECURE,
         "nvram_template": None,
         "network": [],

@@ -220,16 +220,9 @@ class LibvirtHypervisor(Hypervisor):
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             secure = firmware.find_firmware(host, self.firmware_descriptors, secure=True)
-            features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
-            features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
-            features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS, Feature.INTERFACES, Feature.RESCUE]
-            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
-            features += [Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID, Feature.END_GUESTS, Feature.IDENTITY]
-            features += [Feature.REVIVE, Feature.DRIVES, Feature.SCREEN, Feature.USER_MAC]
-            features += device_features(host)
+            features = device_features(host)
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)
-            features.append(Feature.DISK_LIMITS)
             if host.qemu_user is not None:
                 features.append(Feature.NETWORK_LIMITS)
             if uefi is not None:
@@ -241,7 +234,7 @@ class LibvirtHypervisor(Hypervisor):
             if filters.can_filter(self._libvirt, connection, host):
                 features.append(Feature.FILTER)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
-                features += [Feature.SNAPSHOTS, Feature.PARTIAL_RESTORE, Feature.INCREMENTS]
+                features.append(Feature.SNAPSHOTS)
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),

@@ -192,7 +192,7 @@ class SimulatedHypervisor(Hypervisor):
         if uuid not in state.domains:
             return GuestInfo()
         domain = replace(state.get(uuid), own_disk=uuid in state.own_disks)
-        return GuestInfo(features=domain.features, virtual_hardware=domain.present_hardware)
+        return GuestInfo(traits=domain.traits, virtual_hardware=domain.present_hardware)
 
     def activity(self) -> Mapping[str, Activity]:
         """Simulated guests do no work."""

@@ -31,7 +31,7 @@ from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.inheritance import with_named
 from fleet.model.input_errors import invalid
 from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, named_anew, with_filters, with_networks
-from fleet.model.interfaces import held_addresses, interfaces_of
+from fleet.model.interfaces import DERIVED_MACS_VERSION, held_addresses, interfaces_of, seed_version_of
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.network_access import bypasses, may_join, not_open, reported_network, second_name
 from fleet.model.node import Offer
@@ -107,7 +107,7 @@ def require_changeable(conn: Connection, instance: InstanceView, after: StoredRe
         problem = f"the instance has an unfinished {operation.kind}; change its networks when that has ended"
         raise Conflict(problem, state=state, operation=operation.uuid)
     # compat(0.1.0): its guests would get other MAC addresses and DHCP leases.
-    if instance.guest.get("machine") and Feature.ADDRESSES not in instance.guest.get("features", ()):
+    if instance.guest.get("machine") and seed_version_of(instance.guest) < DERIVED_MACS_VERSION:
         raise Conflict("a guest that fleet 0.1.0 has made cannot change its networks; a fork of it can", state=state)
 
 
@@ -154,14 +154,12 @@ def _require_able(
     worker: Mapping[str, Any], instance: InstanceView, after: StoredRequest, joined: Sequence[str]
 ) -> None:
     offer = Offer.reported(worker)
-    if Feature.INTERFACES not in offer.features:
-        raise Conflict("the worker of the instance's node cannot change interfaces; upgrade it", feature="interfaces")
     for interface in interfaces_of(instance.uuid, after):
         name = interface.network
         if name in joined and name not in offer.networks:
             raise Conflict(f"the instance's node has no network {name}; check the name, or migrate the instance first")
         named = after.get("fixed_addresses", {}).get(name)
-        is_possible = not named or (names_only_mac(named) and Feature.USER_MAC in offer.features)
+        is_possible = not named or names_only_mac(named)
         if name in offer.user_networks and (interface.addresses or not is_possible):
             raise Conflict(f"{name} is a `user` network on the instance's node, which chooses the addresses itself")
         if interface.filtered and Feature.FILTER not in offer.features:

@@ -1,6 +1,5 @@
 """Reads which nodes hold the files of real guests, and in which storage pools."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -12,7 +11,7 @@ from fleet.model.node import WITHOUT_DRIVER, NodeState
 from fleet.model.storage_pools import pool_of, storage_of
 
 NODES = Sql("""
-    SELECT n.id, n.name, n.state, n.backend, JSON_EXTRACT(n.worker, '$.features') AS features,
+    SELECT n.id, n.name, n.state, n.backend,
         n.worker IS NOT NULL AS has_worker, c.node_id IS NOT NULL AS has_sample, c.storage
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
     WHERE n.state <> 'deleted' AND (n.worker IS NOT NULL OR n.backend <> 'simulated') [AND n.id = :node_id]
@@ -25,7 +24,7 @@ class PoolNode:
     node_id: int
     name: str
     state: NodeState
-    features: tuple[str, ...] | None  # None: its worker has not reported yet
+    has_worker: bool  # its worker has reported
     storages: Mapping[str, str]  # by pool, online or not; empty for a local pool
     has_sample: bool  # without a sample, its storages are unknown
 
@@ -43,7 +42,7 @@ def listing(db: Database, node_id: int | None = None) -> list[PoolNode]:
             node_id=row["id"],
             name=row["name"],
             state=NodeState(row["state"]),
-            features=tuple(json.loads(row["features"] or "[]")) if row["has_worker"] else None,
+            has_worker=bool(row["has_worker"]),
             storages=storages,
             has_sample=bool(row["has_sample"]),
         )

@@ -24,7 +24,7 @@ _BY_STAGE: Final = {
     "cpu_features": "without its CPU features",
     "cpu_max_per_instance": "too small for its vCPUs",
     "failure_reserve": "by the failure reserve",
-    "features": "too old or without its firmware",
+    "features": "without a feature that it needs",
     "gpu": "short of GPUs",
     "held_room": "held for another instance",
     "image": "unable to boot it",

@@ -38,7 +38,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
 CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
-ONLY_IF_SET: Final = ("closed_networks", "absent_default", "same_bridge")  # of an offer; few nodes have them
+ONLY_IF_SET: Final = ("closed_networks", "absent_default", "same_bridge", "worker_lacks")  # of an offer; rare
 UNUSED_BY_STAGES: Final = ("second_subnet", "second_gateway", "second_range", "exclude")  # of a cluster network
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
@@ -213,6 +213,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     absent_default: list[str] = Field(default_factory=list)
     same_bridge: list[str] = Field(default_factory=list)
     cpu_features: list[str] = Field(default_factory=list)
+    worker_lacks: list[str] = Field(default_factory=list)  # stored(0.5.0): only in the export of such a decision
 
     def record(self, now_us: int) -> NodeRecord:
         same = ("name", "node_id", "state", "scheduling", "counted", "max_instances", *ATTRIBUTES)

@@ -26,6 +26,7 @@ from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import Offer
 from fleet.model.stock import Stock
 from fleet.model.supply import Supply
+from fleet.placement import retired_features
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
@@ -510,4 +511,6 @@ def _offers_in(header: Mapping[str, Any]) -> list[Offer]:
             forms[code][name] = values
     for code, access in enumerate(header.get("network_access", [])):
         forms[code] |= access
+    for form in forms:
+        form.setdefault("worker_lacks", retired_features.lacking_in(form.get("features", ())))
     return [Offer.reported(form) for form in forms]

@@ -5,8 +5,9 @@ It applies only to cluster networks, and to networks that a node closes to tenan
 
 from collections.abc import Callable
 
-from fleet.model.network_access import bypasses, may_change, may_join, missing_features, networks_on
+from fleet.model.network_access import bypasses, lacks_filter, may_change, may_join, networks_on
 from fleet.model.node import Offer
+from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -52,7 +53,9 @@ def why_no_join(query: PlacementQuery, frame: FleetColumns, offer: Offer) -> Dro
             return SECOND_NAME
         record = networks.get(name)
         gets_interface = record is not None and record.range is not None and not query.request.external
-        if gets_interface and (name in offer.user_networks or missing_features(networks[name], offer)):
+        if gets_interface and (name in offer.user_networks or lacks_filter(networks[name], offer)):
+            return UNABLE
+        if gets_interface and retired_features.INTERFACES in offer.worker_lacks:
             return UNABLE
     return None
 
@@ -107,8 +110,8 @@ STAGE = Filter(
             node={"worker": True, "networks": ["lan", "old"], "same_bridge": ["lan,old"]},
             networks=_WITH_RANGE,
         ),
-        Example("a range", node={**_NODE, "features": ["interfaces", "filter"]}, networks=_WITH_RANGE),
-        Example("a range, and no filter", UNABLE, node={**_NODE, "features": ["interfaces"]}, networks=_WITH_RANGE),
+        Example("a range", node={**_NODE, "features": ["filter"]}, networks=_WITH_RANGE),
+        Example("a range, and no filter", UNABLE, node=_NODE, networks=_WITH_RANGE),
         Example(
             "a node whose worker has not reported",
             UNKNOWN,

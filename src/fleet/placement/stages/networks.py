@@ -1,9 +1,9 @@
 """networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
-from fleet.model.features import Feature
 from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.node import Offer
 from fleet.model.rate_limits import unlimitable
+from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -24,7 +24,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     only_mac = {name for name, named in query.request.fixed_addresses.items() if names_only_mac(vars(named))}
 
     def lacks_addresses(offer: Offer) -> bool:
-        possible = only_mac - automatic if Feature.USER_MAC in offer.features else set()
+        possible = set() if retired_features.USER_MAC in offer.worker_lacks else only_mac - automatic
         return not (fixed - possible).isdisjoint(offer.user_networks)
 
     if fixed:
@@ -74,7 +74,6 @@ STAGE = Filter(
             request={"networks": ["nat"], "fixed_addresses": {"nat": _FIXED}},
             node=_NODE,
         ),
-        Example("only a MAC address on a `user` network", request=_ONLY_MAC, node={**_NODE, "features": ["user_mac"]}),
-        Example("the same, on a node with an earlier release", NO_FIXED, request=_ONLY_MAC, node=_NODE),
+        Example("only a MAC address on a `user` network", request=_ONLY_MAC, node=_NODE),
     ),
 )

@@ -1,5 +1,6 @@
 """What a namespace's ceilings rule out on the present nodes."""
 
+from fleet.model.features import Feature
 from fleet.model.rate_limits import RateLimits
 from fleet.services.base.context import Context
 
@@ -11,6 +12,6 @@ def ceiling_warnings(ctx: Context, ceilings: RateLimits) -> list[str]:
     if ceilings.network_rate_mb and user_networks:
         names = ", ".join(user_networks)
         warnings.append(f"its new guests cannot join these `user` networks, whose rate cannot be limited: {names}")
-    scarce = [feature for feature in ceilings.features if any(feature not in offer.features for offer in offers)]
-    warnings += [f"its new guests cannot run on the nodes that lack the feature `{feature}`" for feature in scarce]
+    if ceilings.network_rate_mb and any(Feature.NETWORK_LIMITS not in offer.features for offer in offers):
+        warnings.append(f"its new guests cannot run on the nodes that lack the feature `{Feature.NETWORK_LIMITS}`")
     return warnings

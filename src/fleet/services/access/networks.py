@@ -15,7 +15,7 @@ from fleet.model.cluster_network import ClusterNetwork, RangeRoom
 from fleet.model.errors import NoSuch
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import InstanceState
-from fleet.model.network_access import missing_features
+from fleet.model.network_access import lacks_filter
 from fleet.model.node import Offer
 from fleet.model.spelling import suggestion
 from fleet.services.access.caller import Caller
@@ -138,9 +138,8 @@ def _obstacles(ctx: Context, network: ClusterNetwork) -> list[str]:
         warnings.append(f"no node has the network {name}{hint}")
     if network.is_guarded and any(offer.other_names(name) for offer in offers):
         warnings += [f"{found}; {second_names.REMEDY}" for found in second_names.of(ctx.database, name)]
-    lacking = sorted({feature for offer in having for feature in missing_features(network, offer)})
-    if lacking:
-        warnings.append(f"nodes that lack the feature `{'` or `'.join(lacking)}` get no new guest on this network")
+    if any(lacks_filter(network, offer) for offer in having):
+        warnings.append("nodes that lack the feature `filter` get no new guest on this network")
     if network.subnet and not network.range:
         warnings.append("it has no range, so its guests get no address and no filter")
     awaited = unknown_guests.nodes_on(ctx.database, network) if network.range else []

@@ -111,11 +111,9 @@ def _needs_no_image(domain: Domain) -> bool:
 
 def _facts_of(domain: Domain) -> dict[str, Any]:
     """Return what must be known before the node's first report: the MAC addresses are in use, and a move keeps them."""
-    facts: dict[str, Any] = {}
+    facts = domain.traits.as_facts()
     if domain.macs:
         facts["macs"] = valid_macs(domain.macs)
-    if domain.features:
-        facts["features"] = list(domain.features)
     if domain.present_hardware:
         facts[present_hardware.FACT] = present_hardware.as_fact(domain.present_hardware)
     return facts

@@ -19,7 +19,6 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted
 from fleet.model.data_disks import as_stored
 from fleet.model.domain import ComparedNode, Domain
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
@@ -28,7 +27,6 @@ from fleet.services.audit import found_disks, found_hardware
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference, unconfirmed_differences
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import NodeAccess
-from fleet.services.base.features import require_feature
 from fleet.services.operations.changes.resize import record_sizes, require_plausible
 from fleet.services.operations.engine.submit import submit
 from fleet.services.recovery import disk_switches
@@ -143,9 +141,7 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
     if drops_missing:
         missing = found_disks.missing(disks, unconfirmed, domain)
         disks = tuple(disk for disk in disks if disk not in missing)
-    if domain.pool != instance.pool:  # compat(0.3.0): its workers report no pool, wherever the root disk is
-        require_feature(scope.db, found.node.name, Feature.ROOT_POOL)
-    elif disks == instance.data_disks:
+    if domain.pool == instance.pool and disks == instance.data_disks:
         return False
     found_disks.require_plausible(scope, instance, disks, domain.pool)
     payload = {"node": found.node.name, "data_disks": as_stored(disks), "reason": "; ".join(found.disk_problems)}

@@ -22,10 +22,11 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
+from fleet.model import present_hardware
 from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Busy, Conflict
-from fleet.model.features import DEVICE_FEATURES, Feature
+from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.storage_pools import pools_in
@@ -35,7 +36,6 @@ from fleet.services.audit.revival_disks import DiskPlan
 from fleet.services.base.context import Context
 from fleet.services.base.features import feature_refusal
 from fleet.services.disk_snapshots import reading
-from fleet.services.operations.engine.guest_facts import had_tpm
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
 from fleet.services.operations.snapshots import restored_hardware
@@ -158,8 +158,7 @@ def _ways_with_copy(instance: InstanceView, holders: Sequence[str], doubtful: Ma
 def _able_nodes(ctx: Context, census: Census, pools: Collection[str], but: Collection[str | None]) -> list[NodeView]:
     names = [name for name in census.domains if name not in but]
     nodes = node_registry.named(ctx.database, names) if names else []
-    able = [node for node in nodes if feature_refusal(node, Feature.REVIVE) is None]
-    return [node for node in able if _pool_problem(node, pools) is None]
+    return [node for node in nodes if _pool_problem(node, pools) is None]
 
 
 def _require_pools(node: NodeView, pools: Collection[str]) -> None:
@@ -203,17 +202,17 @@ def _ask_all(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) ->
 
 def as_revived(db: Database, instance: InstanceView, disks: DiskPlan) -> InstanceView:
     """Return the instance with the virtual hardware and the needs of its new domain, for placement."""
-    features = {*instance.guest.get("features", ())}.difference(DEVICE_FEATURES)
-    if had_tpm(instance):
-        features.add(Feature.TPM.value)
+    facts = dict(instance.guest)
+    facts.pop(present_hardware.FACT, None)
     if disks.snapshot is not None:
-        features.update(reading.needed_features(db, disks.snapshot.uuid, disks.names(DiskAction.RESTORED)))
+        if reading.restores_tpm(db, disks.snapshot.uuid, disks.names(DiskAction.RESTORED)):
+            facts["had_tpm"] = True
         instance = restored_hardware.after_evacuation(db, instance, disks.actions, disks.snapshot.uuid)
-    return replace(instance, guest={**instance.guest, "features": sorted(features)})
+    return replace(instance, guest=facts)
 
 
 def lacks_features(revived: InstanceView, node: NodeView) -> bool:
-    needed = {*revived.virtual_hardware.features, *map(Feature, revived.guest["features"])}
+    needed = {*revived.virtual_hardware.features, *map(Feature, present_hardware.features_of_guest(revived.guest))}
     return any(feature_refusal(node, feature) for feature in needed)
 
 

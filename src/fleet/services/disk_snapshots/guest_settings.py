@@ -5,9 +5,8 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import saved_guests
 from fleet.model.board import board_version_of
 from fleet.model.errors import FleetError
-from fleet.model.features import Feature
 from fleet.model.identity import Identity, cloud_init_id
-from fleet.model.interfaces import guest_macs
+from fleet.model.interfaces import DERIVED_MACS_VERSION, guest_macs, seed_version_of
 from fleet.model.lifecycle import Origin
 from fleet.model.present_hardware import as_booted
 from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
@@ -28,7 +27,7 @@ def of(instance: InstanceView) -> SavedGuest:
         request=request,
         protected=instance.protected,
         lacks_user_data=lacks_user_data,
-        had_tpm=Feature.TPM in instance.guest.get("features", ()),
+        had_tpm="had_tpm" in instance.guest,
         board_version=board_version_of(instance.guest),
     )
 
@@ -49,7 +48,7 @@ def copy_warnings(db: Database, namespace: str, reference: str) -> tuple[str, ..
 def _identity_of(instance: InstanceView) -> Identity:
     inherited = instance.request.get("identity", {})
     macs = inherited.get("macs", {})
-    if not inherited and Feature.ADDRESSES not in instance.guest.get("features", ()):
+    if not inherited and seed_version_of(instance.guest) < DERIVED_MACS_VERSION:
         # compat(0.1.0): the MAC addresses of its guests do not follow from the request.
         reported = guest_macs(
             instance.uuid, instance.request, instance.guest, adopted=instance.origin is Origin.ADOPTED

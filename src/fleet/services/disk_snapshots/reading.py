@@ -10,7 +10,6 @@ from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapsho
 from fleet.model.disk_snapshot import SUMS_ID, DiskFile, DiskFiles, DiskSnapshot, sums_part
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.services.disk_snapshots import chains, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 
@@ -63,15 +62,10 @@ def has_increment(snapshot: DiskSnapshot, disk_names: Collection[str] | None) ->
     return any(snapshot.is_increment(disk.name) for disk in snapshot.chosen(disk_names))
 
 
-def needed_features(db: Database, uuid: str | None, disk_names: Collection[str] | None = None) -> list[str]:
-    """Return what a worker needs to install these disks, beyond `Feature.SNAPSHOTS`."""
-    snapshot = disk_snapshots.get(db, uuid) if uuid else None
-    if snapshot is None:
-        return []
-    needed = [Feature.INCREMENTS.value] if has_increment(snapshot, disk_names) else []
-    if (disk_names is None or ROOT in disk_names) and saved_guests.had_tpm(db, snapshot.uuid):
-        needed.append(Feature.TPM.value)
-    return needed
+def restores_tpm(db: Database, uuid: str | None, disk_names: Collection[str] | None = None) -> bool:
+    """Whether these disks bring the state of a TPM, so that their node needs `Feature.TPM`. None chooses all disks."""
+    has_root = disk_names is None or ROOT in disk_names
+    return uuid is not None and has_root and saved_guests.had_tpm(db, uuid)
 
 
 def require_whole_files(snapshot: DiskSnapshot, disk_names: Collection[str] | None, remedy: str) -> None:

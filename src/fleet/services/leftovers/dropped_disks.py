@@ -8,7 +8,6 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.leftovers import AsideReason
 from fleet.services.base.context import NodeAccess
 from fleet.services.leftovers.questions import Inquiry
@@ -22,9 +21,6 @@ def set_aside(ctx: NodeAccess, node_id: int, uuid: str, disks: Sequence[Disk], b
     node = next(iter(pool_nodes.listing(ctx.database, node_id)), None)
     if node is None:  # a simulated disk has no content
         return []
-    if node.features is not None and Feature.LEFTOVERS not in node.features:  # compat(0.3.0)
-        risk = f"a delete of the instance removes it until node {node.name} is upgraded"
-        return [f"any file of disk {disk.name} stays in the guest's folder, and {risk}" for disk in disks]
     notes = []
     for disk in disks:
         try:

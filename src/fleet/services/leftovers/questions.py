@@ -12,7 +12,6 @@ from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.model.disks import Disk
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, WorkerUnavailable
-from fleet.model.features import Feature
 from fleet.model.leftovers import ENTRY_NAME, UNMEASURED, Leftover, PoolEntry, PoolPage
 from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED
@@ -102,10 +101,8 @@ class Inquiry:
         return {node.name: self._domains[node.name] for node in nodes if node.name in self._domains}
 
     def _ask(self, node: PoolNode, action: str, form: type[Answer], **arguments: Any) -> Answer:
-        if node.features is None or not node.has_sample:
+        if not node.has_worker or not node.has_sample:
             raise _failure(node, "its daemons have not reported yet")
-        if Feature.LEFTOVERS not in node.features:
-            raise _failure(node, f"its worker lacks the feature `{Feature.LEFTOVERS}`; upgrade it")
         with _asking(node):
             return ask_node(self._ctx, node.node_id, {"leftovers": action, "node": node.name, **arguments}, form)
 

@@ -13,7 +13,7 @@ from fleet.model.errors import Busy, FleetError, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.services.operations.engine.submit import own_instance
 from fleet.services.operations.kinds import KINDS
-from fleet.services.operations.obstacles import CHECKS, Obstacle, Situation, When, old_worker, wrong_state
+from fleet.services.operations.obstacles import CHECKS, Obstacle, Situation, When, missing_feature, wrong_state
 
 OPEN_MAX: Final = 8  # operations in the queue of one instance
 RETRY_AFTER_SECONDS: Final = 30
@@ -64,9 +64,9 @@ def _checks(
                 yield check.refusal(situation, accepts)
 
     yield from obstacles(When.EVER)
-    # A request that needs no new operation needs nothing of the worker, but a schedule will.
+    # A request that needs no new operation needs nothing of the host, but a schedule will.
     if when is not When.SOON:
-        yield old_worker(situation, accepts)
+        yield missing_feature(situation, accepts)
     if when >= When.SOON:
         yield from obstacles(When.SOON)
         yield wrong_state(situation, accepts)

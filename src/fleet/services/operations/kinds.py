@@ -73,7 +73,7 @@ def _disk_change(verb: str, *refused_by: Obstacle) -> Kind:
     return Kind(
         module="disks.data_disks",
         is_action=True,
-        accepts=Accepts(verb=verb, states=POWERED, refused_by=frozenset(refused_by), feature=Feature.DATA_DISKS),
+        accepts=Accepts(verb=verb, states=POWERED, refused_by=frozenset(refused_by)),
         cancel=Cancel.ANY_TIME,
         undo=undo.disk_change,
         waits_behind=_POWER.union(DISK_KINDS) - {OperationKind.MOVE_DISK},  # but not behind a change of the same disk
@@ -88,7 +88,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="be created",
             states=_ANY_STATE,  # only a retry finds an instance
             refused_by=frozenset(),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.create,
@@ -102,7 +101,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="be deleted",
             states=_ANY_STATE,
             refused_by=frozenset({Obstacle.PROTECTED}),
-            feature=None,
         ),
         cancel=Cancel.NEVER,  # the instance would stay in state `deleting`
         undo=undo.nothing,
@@ -125,7 +123,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
                     Obstacle.MAINTENANCE,
                 }
             ),
-            feature=None,
         ),
         cancel=Cancel.UNLESS_HELD,
         undo=undo.nothing,
@@ -140,7 +137,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="be stopped",
             states=HAS_GUEST,
             refused_by=frozenset({Obstacle.EXTERNAL}),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
@@ -157,7 +153,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             refused_by=frozenset(
                 {Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.REPLACED, Obstacle.OFF, Obstacle.MAINTENANCE}
             ),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
@@ -172,7 +167,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             refused_by=frozenset(
                 {Obstacle.EXTERNAL, Obstacle.RESCUE, Obstacle.PAUSED, Obstacle.PASSTHROUGH_IN_USE, Obstacle.DRAIN}
             ),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.unless_begun,
@@ -187,7 +181,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             refused_by=frozenset(
                 {Obstacle.ADOPTED, Obstacle.RESCUE, Obstacle.SLEEPING, Obstacle.PAUSED, Obstacle.DISK_MOVE}
             ),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.resize,
@@ -211,7 +204,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
                     Obstacle.MIGRATION,
                 }
             ),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.fork,
@@ -229,7 +221,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             refused_by=frozenset(
                 {*_NOT_MANAGED, *_DISKS_IN_FLUX, Obstacle.LOST_IMAGE, Obstacle.PASSTHROUGH_IN_USE, Obstacle.MIGRATION}
             ),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
@@ -243,7 +234,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="move",
             states=_ANY_STATE,  # its preview comes before the fence; its plan needs `lost`
             refused_by=frozenset({*_NOT_MANAGED, Obstacle.LOST_IMAGE}),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.evacuate,
@@ -296,7 +286,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="be brought back",
             states=POWERED | {InstanceState.ERROR, InstanceState.LOST},  # its request proves that it has no domain
             refused_by=frozenset({*_NOT_MANAGED, Obstacle.UNKNOWN_IMAGE, Obstacle.MIGRATION}),
-            feature=Feature.REVIVE,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,  # the comparison of domains releases the charge, or finds the guest
@@ -315,7 +304,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="move a disk",
             states=POWERED,
             refused_by=frozenset({*_NOT_MANAGED, *_DISKS_IN_FLUX}),
-            feature=Feature.MOVE_DISK,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.move_disk,
@@ -328,7 +316,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="have its disks repaired",
             states=POWERED,
             refused_by=frozenset({Obstacle.EXTERNAL, Obstacle.DISK_MOVE}),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
@@ -344,7 +331,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             refused_by=frozenset(
                 {*_NOT_MANAGED, *_DISKS_IN_FLUX, Obstacle.SLEEPING, Obstacle.MAINTENANCE, Obstacle.DRAIN}
             ),
-            feature=Feature.RESCUE,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.rescue,
@@ -357,7 +343,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="end its rescue",
             states=POWERED,
             refused_by=frozenset(),
-            feature=None,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.nothing,
@@ -371,7 +356,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="change a disc",
             states=POWERED,
             refused_by=frozenset({*_NOT_MANAGED, Obstacle.RESCUE}),
-            feature=Feature.DRIVES,
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.change_disc,
@@ -384,7 +368,6 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
             verb="be cleaned up",
             states=_ANY_STATE,
             refused_by=frozenset(),
-            feature=None,
         ),
         cancel=Cancel.UNLESS_HELD,
         undo=undo.nothing,

@@ -63,7 +63,7 @@ class Accepts:
     verb: str  # completes "the instance cannot ..."
     states: frozenset[InstanceState]
     refused_by: frozenset[Obstacle]
-    feature: Feature | None  # that the worker of the instance's node needs
+    feature: Feature | None = None  # that the host of the instance's node needs
 
 
 @dataclass(frozen=True)
@@ -124,7 +124,7 @@ def unconfirmed_problem(instance: InstanceView, queue: Sequence[OperationView]) 
     return f"a change of disk {names} ended without a report; wait until the instance's node has repaired it"
 
 
-def old_worker(situation: Situation, accepts: Accepts) -> FleetError | None:
+def missing_feature(situation: Situation, accepts: Accepts) -> FleetError | None:
     return None if accepts.feature is None else feature_refusal(situation.node, accepts.feature)
 
 

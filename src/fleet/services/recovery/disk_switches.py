@@ -32,7 +32,6 @@ from fleet.model.data_disks import as_stored
 from fleet.model.disk_move import DiskMove, MovePhase, SwitchSigns
 from fleet.model.domain import ComparedNode
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeAbilities, NodeState
 from fleet.model.operation import STALE_MEMORY, OperationView
@@ -40,7 +39,6 @@ from fleet.model.operation_params import PowerParams
 from fleet.model.stored_request import StoredRequest
 from fleet.placement.moves.receivers import reachable_pools
 from fleet.services.base.context import Context
-from fleet.services.base.features import has_feature
 from fleet.services.operations.engine.submit import submit
 from fleet.services.operations.node.node_queries import ask_node
 from fleet.services.recovery import sole_writer
@@ -158,7 +156,7 @@ def _read(ctx: Context, readers: Sequence[NodeAbilities], uuid: str, disk: str, 
     db = ctx.database
     asked = 0
     for node in observed_domains.nodes(db, [reader.node_id for reader in readers]):
-        if node.state == NodeState.MISSING or not has_feature(db, node.name, Feature.MOVE_DISK):
+        if node.state == NodeState.MISSING:
             continue
         if pool in node_figures.offline_pools(db, [node.name])[node.name]:
             continue

@@ -2,7 +2,6 @@
 
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import machine_types
-from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestOs
 from fleet.model.node import Offer
 from fleet.services.base.context import Context
@@ -25,7 +24,7 @@ def may_change(ctx: Context, instance: InstanceView) -> bool:
     """Whether a migration can give the guest another type. Memory fits only the type that it was made on."""
     if not instance.is_off or is_fixed(instance):
         return False
-    return Feature.MACHINE_CHANGE in _offer_of(ctx, instance.node_id).features
+    return bool(_offer_of(ctx, instance.node_id).machines)  # the new type is one that the source has too
 
 
 def for_migration(ctx: Context, instance: InstanceView, destination: int) -> str | None:

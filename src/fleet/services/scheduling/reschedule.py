@@ -188,9 +188,9 @@ def original_request(ctx: Context, instance: InstanceView, *, has_network_root: 
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)
-    # Until it has a guest, its next node must read its snapshot.
-    if not instance.guest and (features := reading.needed_features(ctx.database, instance.request.get("snapshot"))):
-        body["features"] = features
+    # Until it has a guest, its next node must take the TPM of its snapshot.
+    if not instance.guest and reading.restores_tpm(ctx.database, instance.request.get("snapshot")):
+        body["features"] = [Feature.TPM.value]
     if ctx.configuration().needs_present_network and not body.get("networks"):
         body["present_network"] = reported_network(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
@@ -212,7 +212,6 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
     if reason is not Reason.RESIZE or placement.get("node") != current.node:
         placement.pop("node", None)  # a pin applies only while the instance stays on that node
     hardware = Assignment.of(current.charge.holdings)
-    has_gpus = current.charge.gpus.count > 0
     gets_any_machine = reason is Reason.EVACUATE and not machine_choice.is_fixed(current.instance)
     if "machine" in body and (gets_any_machine or machine_choice.may_change(ctx, current.instance)):
         del body["machine"]
@@ -221,11 +220,8 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
     if reason is Reason.EVACUATE:  # the guest gets a new domain, with the devices of its record
         if "features" in body:
             body["features"] = [name for name in body["features"] if name not in DEVICE_FEATURES]
-    else:
-        if hardware.cores and not current.instance.is_off:
-            body["threads_per_core"] = hardware.threads_per_core
-        if has_gpus and current.instance.is_off:
-            body["features"] = [*body.get("features", ()), Feature.HARDWARE.value]
+    elif hardware.cores and not current.instance.is_off:
+        body["threads_per_core"] = hardware.threads_per_core
     # The stages add today's overhead again. But pages and locked memory must be exactly the guest's memory.
     locks_memory = current.instance.has_cores_or_pages or locked_mb_of(current.charge.holdings) > 0
     overhead_mb = current.overhead_mb if locks_memory else ctx.configuration().instance_overhead_mb

@@ -240,13 +240,6 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
     return restart_plan.plan_verdicts(ctx, task, node, details)
 
 
-def _able_to_restore(ctx: Context, nodes: Sequence[str], details: VerdictDetails) -> list[str]:
-    needed = [Feature(name) for name in reading.needed_features(ctx.database, details.snapshot, details.only_disks)]
-    if details.only_disks is not None:
-        needed.append(Feature.PARTIAL_RESTORE)
-    return [name for name in nodes if all(has_feature(ctx.database, name, feature) for feature in needed)]
-
-
 def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> Move | Leaver:
     """Return what to place, or the move with its verdict if it needs no destination or cannot have one now."""
     instance = instances.get(ctx.database, move.instance_uuid)
@@ -286,7 +279,8 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if objection is not None:
         return replace(move, state=MoveState.WAITING, why=objection.reason)
     able = receivers(source, peers.values(), way, shared_pools)
-    able = _able_to_restore(ctx, able, details)
+    if reading.restores_tpm(ctx.database, details.snapshot, details.only_disks):
+        able = [name for name in able if has_feature(ctx.database, name, Feature.TPM)]
     current = ChargedInstance(instance, held[0], node.name)
     restored = restored_hardware.after_evacuation(ctx.database, instance, verdict.disk_actions, details.snapshot)
     arriving = _with_disks(replace(current, instance=restored), disk_actions.data_disks_of(verdict.disk_actions))

@@ -27,14 +27,12 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.model.broken_host import Lack, lacks_of
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.services.base.context import Context
-from fleet.services.base.features import feature_refusal
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.recovery import blocker, ceph_level, live_node, lost_instances
 from fleet.services.tasks import evacuate, steps
@@ -49,13 +47,10 @@ def preview(ctx: Context, node: NodeView, guests: Sequence[InstanceView]) -> Tas
     """Only the moves that are `planned` can start. The others say why."""
     details = EvacuationDetails(broken_host=True)
     task = Task(kind=TaskKind.EVACUATE, node=node.name, details=details.stored())
-    refusal = feature_refusal(node, Feature.END_GUESTS)
     possible = []
     staying = []
     for guest, move in zip(guests, steps.new_moves(task, guests), strict=True):
-        if refusal:
-            staying.append(replace(move, state=MoveState.FAILED, why=refusal.detail))
-        elif migration.reservation(ctx.database, guest.uuid):
+        if migration.reservation(ctx.database, guest.uuid):
             staying.append(replace(move, state=MoveState.FAILED, why="its migration has not ended"))
         elif guest.disk_move:
             staying.append(replace(move, state=MoveState.FAILED, why="the move of one of its disks has not ended"))

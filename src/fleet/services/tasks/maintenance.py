@@ -17,7 +17,6 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
-from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import (
@@ -30,12 +29,10 @@ from fleet.model.maintenance import (
     wave_size,
 )
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
 from fleet.model.task_params import MaintenanceParams
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.base.features import has_feature
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.tasks import displaced, maintenance_siblings, maintenance_wave, put_back, steps
 from fleet.services.tasks.maintenance_plan import Planner, Unmovable
@@ -77,11 +74,6 @@ def start(
         ignore_down_siblings=ignore_down_siblings,
         pause_after_wave=pause_after_wave,
     )
-    if shutdown_seconds is not None:
-        outdated = [node.name for node in nodes if not has_feature(ctx.database, node.name, Feature.SHUTDOWN_TIMEOUT)]
-        if outdated and shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
-            problem = f"the workers of {steps.listed(outdated)} lack the feature `{Feature.SHUTDOWN_TIMEOUT}`"
-            raise Conflict(f"{problem}; upgrade or exclude them", feature=str(Feature.SHUTDOWN_TIMEOUT))
     task = Task(kind=TaskKind.MAINTENANCE, details=options.stored(), by=by)
     planner = Planner(ctx, ignore_pins=ignore_pins, ignore_reserve=ignore_reserve)
     unmovable = _by_node(planner.unmovable(node.name for node in nodes))

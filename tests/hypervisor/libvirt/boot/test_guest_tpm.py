@@ -296,7 +296,7 @@ def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packa
     known = []
 
     def note_and_start(*arguments):
-        known.append(("tpm" in guest.instance.guest.get("features", ()), (guest.volumes.folder / TPM_STATE).exists()))
+        known.append(("had_tpm" in guest.instance.guest, (guest.volumes.folder / TPM_STATE).exists()))
         start(*arguments)
 
     monkeypatch.setattr(guest.driver, "start", note_and_start)
@@ -461,7 +461,7 @@ def assert_copies_have_both_parts(rig, guest):
     write_mark(guest, b"first mark")
     snapshot = taken(rig, guest.uuid)
     assert store_of(rig).manifest(snapshot.uuid).format == 4
-    assert reading.needed_features(rig.db, snapshot.uuid) == ["tpm"]
+    assert reading.restores_tpm(rig.db, snapshot.uuid)
     guest.plant(LATER)
     write_mark(guest, b"later mark")
 

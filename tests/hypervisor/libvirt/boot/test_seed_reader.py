@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of, version_1_macs
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
@@ -26,14 +25,14 @@ def test_node_reports_what_the_guest_was_made_with(host_packages, hosts_folder):
         old = driver.guest(UUID)
         assert (old.host_name, list(old.macs)) == ("web-1", version_1_macs(UUID, 1))
         assert old.seed_utc_offset_seconds == 3600
-        assert Feature.ADDRESSES not in old.features
+        assert old.traits.seed_version == 1
         assert driver.user_data(UUID) == user_data
         driver.delete(UUID)
 
         driver.create(replace(EMPTY, interfaces=(interface,), starts=False))
         new = driver.guest(UUID)
         assert (new.host_name, new.macs) == ("web", (interface.mac,))
-        assert Feature.ADDRESSES in new.features
+        assert new.traits.seed_version == 2
         assert [(domain.macs, domain.seed_version) for domain in driver.domains()] == [((interface.mac,), 2)]
         driver.delete(UUID)
 

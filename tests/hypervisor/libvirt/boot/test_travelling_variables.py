@@ -74,7 +74,7 @@ def write_mark(folder: Path, mark: bytes) -> None:
 
 def test_variables_follow_a_paused_stopped_forked_and_running_guest(rig, uris, host_packages):
     uuid = uefi_guest(rig, uris, host_packages)
-    assert "uefi" in rig.instance(uuid).guest["features"]
+    assert rig.instance(uuid).guest["has_uefi"]
     stored = folder_of(rig, uuid) / VARIABLES
     wait_until(lambda: BOOT_ORDER in stored.read_bytes(), seconds=BOOT_SECONDS_MAX, what="the firmware's boot order")
     domain_of(rig, uris, uuid).suspend()

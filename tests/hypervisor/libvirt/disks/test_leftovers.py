@@ -10,7 +10,6 @@ import pytest
 
 from fleet.hypervisor.libvirt import adoption
 from fleet.hypervisor.libvirt.connection import import_libvirt
-from fleet.ledger.nodes import node_registry
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.leftovers import Leftover
@@ -192,9 +191,6 @@ def test_folder_that_is_shared_without_a_storage_name_is_no_old_copy(rig, uris):
     use_libvirt(rig, uris, shared=True)
     guest_on_n1(rig)
     assert_refused(rig, only_leftover(rig), "these very files")
-
-    node_registry.report_worker(rig.db, "n2", {"version": "libvirt 9.0"})
-    assert "upgrade it" in catalogue.survey(rig.context).unanswered["n2:default"]
 
 
 def test_disk_that_a_repair_drops_outlasts_its_instance(rig, uris):

@@ -11,7 +11,6 @@ from fleet.hypervisor.libvirt.boot.firmware import VARIABLES
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.driver_errors import HypervisorError
-from fleet.model.features import Feature
 from fleet.model.image import Firmware
 from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
@@ -91,7 +90,7 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     second.copy_disk(UUID, fork, no_progress, never)
     second.create(fork)
     assert_guest_sees(second, FORK, expected)
-    assert Feature.SNAPSHOTS in second.guest(FORK).features
+    assert second.guest(FORK).traits.own_disk
 
     # An evacuation on shared storage, by a ledger that has not heard of the restore.
     second.delete(UUID, keep_disks=True)
@@ -100,7 +99,7 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     heir.receive(outdated, shared_pools=frozenset([DEFAULT_POOL]))
     heir.create(outdated)
     assert_guest_sees(heir, UUID, expected)
-    assert Feature.SNAPSHOTS in heir.guest(UUID).features
+    assert heir.guest(UUID).traits.own_disk
 
 
 def test_restore_changes_how_the_guest_boots_and_keeps_its_devices(
@@ -138,14 +137,14 @@ def test_uefi_variables_follow_the_snapshot(driver: LibvirtHypervisor, host_pack
     driver.install_disk(replace(restored, uuid=FORK), with_uefi, no_progress, never)
     driver.create(replace(restored, uuid=FORK))
     assert (driver.folder / FORK / VARIABLES).read_bytes() == changed
-    assert Feature.UEFI in driver.guest(FORK).features
+    assert driver.guest(FORK).traits.has_uefi
 
     with_bios = replace(with_uefi, variables=None)
     driver.install_disk(replace(restored, own_firmware=Firmware.BIOS), with_bios, no_progress, never, replaces=True)
-    assert (variables.exists(), Feature.UEFI in driver.guest(UUID).features) == (False, False)
+    assert (variables.exists(), driver.guest(UUID).traits.has_uefi) == (False, False)
 
     driver.install_disk(restored, with_uefi, no_progress, never, replaces=True)
-    assert (variables.read_bytes(), Feature.UEFI in driver.guest(UUID).features) == (changed, True)
+    assert (variables.read_bytes(), driver.guest(UUID).traits.has_uefi) == (changed, True)
     driver.start(UUID)
 
 

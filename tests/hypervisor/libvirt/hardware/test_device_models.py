@@ -19,6 +19,6 @@ def test_card_that_qemu_does_not_list_is_not_offered(tmp_path):
     assert CARDS.issubset(device_features(replace(HOST, emulator=str(tmp_path / "out of reach"))))
 
 
-def test_arm64_offers_only_the_clock_and_the_serial_number():
-    assert set(device_features(replace(HOST, arch=AARCH64))) == {Feature.CLOCK, Feature.SERIAL}
+def test_arm64_offers_only_the_clock():
+    assert set(device_features(replace(HOST, arch=AARCH64))) == {Feature.CLOCK}
     assert Feature.SATA not in device_features(replace(HOST, has_sata=False))

@@ -6,7 +6,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.model.features import Feature
+from fleet.model.domain import GuestTraits
 from fleet.model.interfaces import interfaces_of
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID
@@ -130,7 +130,7 @@ def test_evacuated_guest_boots_with_a_new_seed_in_place_of_the_one_on_its_storag
         files = files_of((node / "guests" / UUID / "seed.iso").read_bytes())
         assert b"192.0.2.53" in files["network-config"]
         assert driver.user_data(UUID) == USER_DATA
-        assert Feature.PORTABLE_SEED in driver.guest(UUID).features
+        assert driver.guest(UUID).traits.seed_version == 5
 
 
 def test_stopped_guest_adopts_the_newest_seed_and_follows_its_record(host_packages, hosts_folder):
@@ -156,7 +156,7 @@ def test_stopped_guest_adopts_the_newest_seed_and_follows_its_record(host_packag
 
         assert driver.change_networks(UUID, first)
         assert (seed_files(), filter_name()) == (old, ["fleet-ipv4-1"]), "it runs"
-        assert Feature.PORTABLE_SEED not in driver.guest(UUID).features
+        assert driver.guest(UUID).traits.seed_version == 4
 
         driver.stop(UUID, force=True)
         assert driver.change_networks(UUID, first)
@@ -164,7 +164,7 @@ def test_stopped_guest_adopts_the_newest_seed_and_follows_its_record(host_packag
         assert b"accept-ra: false" in new.pop("network-config")
         assert new == {name: old[name] for name in ("meta-data", "user-data", "vendor-data")}
         assert filter_name() == ["fleet-static-ipv4-1"]
-        assert {Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID} <= set(driver.guest(UUID).features)
+        assert driver.guest(UUID).traits == GuestTraits(seed_version=5, has_new_machine_id=True)
 
         assert driver.change_networks(UUID, record(2, prod=PROD | {"filtered": False}))
         assert b"accept-ra" not in seed_files()["network-config"], "the digest is the same, but the seed is not"

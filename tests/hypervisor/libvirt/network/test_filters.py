@@ -115,7 +115,7 @@ def test_guest_of_version_5_gets_no_offer_of_an_address_that_would_not_pass(host
     pid, connection, driver = host
     guest, peer = in_network_of(pid, lambda: [open_tap(name, "br0") for name in ("guest", "peer")])
     request.addfinalizer(lambda: [os.close(tap) for tap in (guest, peer)])
-    assert Feature.PORTABLE_SEED in driver.abilities().features
+    assert Feature.FILTER in driver.abilities().features
     offers = {"SLAAC": icmpv6(OTHER_MAC, "fe80::1", 134), "DHCP": udp(OTHER_MAC, "192.0.2.1", 67, 68)}
     slaac = {"SLAAC address": udp(MAC, "2001:db8::c00:ff:fe00:1")}
     both = PASSING.keys() | PASSING_WITH_IPV6.keys()

@@ -41,7 +41,6 @@ def test_card_that_fleet_does_not_offer_is_not_reported():
     domain = read_definition(xml_of({"tablet": True}).replace("</devices>", f"{card}</devices>")).domain
 
     assert as_fact(domain.present_hardware) == {"tablet": True}
-    assert domain.features == read_definition(xml_of({})).domain.features
 
 
 @pytest.mark.parametrize(

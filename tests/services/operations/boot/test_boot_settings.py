@@ -8,7 +8,6 @@ from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import changes
 from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.changes.resize_requests import resize_instance
@@ -17,7 +16,7 @@ from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.power.power import change_power
 from fleet.services.operations.power.rescue import rescue_instance
 from tests.support.ledger.fleet_setup import execute
-from tests.support.ledger.network_setup import THREE, define, offer
+from tests.support.ledger.network_setup import THREE, define
 from tests.support.rigs import sites
 from tests.support.rigs.domains import put
 from tests.support.rigs.operation_steps import carry_on
@@ -189,13 +188,3 @@ def test_guest_that_does_not_boot_keeps_its_server(site, web, boots):
 
     instance = site.instance(web)
     assert (instance.node, dns_in(web, instance.request)) == ("n2", OLD)
-
-
-def test_evacuation_to_a_worker_that_keeps_the_old_seed_changes_nothing(site, web, boots):
-    replace_server(site)
-    task = site.step(site.step(site.evacuate()))
-    offer(site.context, "n2", "lan", features=tuple(set(Feature) - {Feature.PORTABLE_SEED}))
-
-    site.run(task)
-
-    assert (boots, dns_in(web, site.instance(web).request)) == ([OLD], OLD)

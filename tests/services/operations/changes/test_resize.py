@@ -7,7 +7,7 @@ import pytest
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated import state as simulated_state
 from fleet.ledger.capacity import charges
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import samples
 from fleet.model.driver_errors import refused
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import OperationKind
@@ -222,9 +222,3 @@ def test_external_instance_changes_only_its_charge_and_never_moves(rig):
     assert isinstance(resize_instance(rig.context, uuid, {"cpus": 5}), Refusal)
     resize(rig, uuid, memory_mb=64)
     assert [one.amounts for one in charges.of_instance(rig.db, uuid)] == [Amounts(4, 64, 1, 1)]
-
-
-def test_older_worker_gets_no_resize(rig, uuid):
-    node_registry.report_worker(rig.db, rig.instance(uuid).node, {"version": "libvirt 9.0"})
-    with pytest.raises(Conflict, match="too old"):
-        resize(rig, uuid, cpus=3)

@@ -8,6 +8,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
+from fleet.model.present_hardware import features_of_guest
 from fleet.model.update import InstanceUpdate
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.audit.revival import Order, revive_guests
@@ -265,7 +266,7 @@ def test_rebuilt_ledger_knows_the_present_and_the_pending_devices(site):
     list(ledger_rebuild.rebuild(site.context, domain_audit.audit(site.context), "test", dry_run=False))
 
     assert site.instance(uuid).pending_hardware == {"disk_bus": "virtio", "nic_model": "vmxnet3"}
-    assert Feature.SATA in site.instance(uuid).guest["features"]
+    assert Feature.SATA in features_of_guest(site.instance(uuid).guest)
 
 
 def test_only_an_instance_with_a_tpm_can_get_a_new_one(site):

@@ -152,7 +152,7 @@ def test_refusals_change_nothing(site, web):
     for body in ({"filters": {"prod": False}}, {"floating_addresses": {"prod": []}}, {"fixed_addresses": {"prod": {}}}):
         with pytest.raises(Forbidden, match="only the admin"):
             update_instance(site.context, web, before.namespace, InstanceUpdate.model_validate(body))
-    offer(site.context, "n1", "lan", "dmz", features=("interfaces",))
+    offer(site.context, "n1", "lan", "dmz", features=())
     with pytest.raises(Conflict, match="cannot filter"):
         update(site.context, web, networks=["back"])
 

@@ -1,16 +1,13 @@
 """The request for new UEFI variables. `tests/hypervisor/libvirt/boot/test_firmware_change.py` has real guests."""
 
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger import updates
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import images
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.features import Feature
-from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
+from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.changes.update import OTHER_LOADER, SEALED_SECRETS
@@ -137,16 +134,6 @@ def test_reset_is_refused_for_bios_and_for_a_protected_guest(site):
 def add_image(site, name, **fields):
     image = Image(id=name, name=name, format=ImageFormat.RAW, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))
     images.add(site.db, replace(image, **fields))
-
-
-def test_earlier_release_gets_no_pending_reset(site):
-    add_image(site, "efi", firmware=Firmware.UEFI)
-    (uuid,) = site.fill(1, image="efi")
-    update(site.context, uuid, reset_variables=True)
-
-    node_registry.report_worker(site.db, "n1", asdict(Abilities(version="1", features=(Feature.UEFI,))))
-    with pytest.raises(Conflict, match="lacks"):
-        update(site.context, uuid, reset_variables=True)
 
 
 def test_secure_guest_gets_no_system_that_the_firmware_cannot_check(site):

@@ -14,9 +14,8 @@ from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model import interfaces
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domain import Domain, DomainState, GuestTraits
 from fleet.model.errors import AddressTaken
-from fleet.model.features import Feature
 from fleet.model.guest import user_data_digest
 from fleet.model.interfaces import interfaces_of, version_1_macs
 from fleet.model.lifecycle import OperationKind
@@ -156,50 +155,46 @@ def test_upgrade_warns_of_duplicates_and_succeeds(db, ctx, monkeypatch, capsys):
     assert "both have the MAC address 52:54:00:00:00:00" in " ".join(capsys.readouterr().err.split())
 
 
-def test_mac_address_from_an_older_worker_is_taken_and_kept(db, ctx):
+def test_mac_address_of_version_1_is_taken_and_kept(db, ctx):
     made = created(ctx)
-    assert domain_interfaces(db, instances.get(db, made.uuid), is_new=True)
-    # Its node may have started it before it died.
-    assert not domain_interfaces(db, instances.get(db, made.uuid), is_new=False)
+    assert domain_interfaces(instances.get(db, made.uuid), is_new=True)
     address_list.complete(db)
 
     instance = report(ctx, made.uuid, OLD_REPORT)
 
-    offer(ctx, "a", features=(Feature.ADDRESSES,))
-    assert not domain_interfaces(db, instance, is_new=True)
+    assert not domain_interfaces(instance, is_new=True)
     with pytest.raises(AddressTaken, match=made.uuid):
         create(ctx, naming(mac=version_1_macs(made.uuid, 1)[0]))
 
 
-def test_guest_of_a_new_worker_keeps_its_interfaces_before_and_after_the_report(db, ctx):
-    offer(ctx, "a", features=(Feature.ADDRESSES,))
+def test_guest_keeps_its_interfaces_before_and_after_the_report(db, ctx):
     made = created(ctx)
     unreported = instances.get(db, made.uuid)
-    reported = report(ctx, made.uuid, GuestInfo(features=(Feature.ADDRESSES,)))
+    reported = report(ctx, made.uuid, GuestInfo(traits=GuestTraits(seed_version=2)))
 
     for instance in (unreported, reported):
-        assert domain_interfaces(db, instance, is_new=False) == interfaces_of(made.uuid, {})
+        assert domain_interfaces(instance, is_new=False) == interfaces_of(made.uuid, {})
 
 
-@pytest.mark.parametrize("features", [(Feature.ADDRESSES,), (Feature.ADDRESSES, Feature.GATEWAY_ROUTES)])
-def test_guest_gets_gateway_routes_again_only_if_its_first_seed_had_them(db, ctx, features):
+@pytest.mark.parametrize("version", [2, 3])
+def test_guest_gets_gateway_routes_again_only_if_its_first_seed_had_them(db, ctx, version):
     made = created(ctx, ADDRESS)
-    assert has_gateway_routes(db, instances.get(db, made.uuid), is_new=True)
+    assert has_gateway_routes(instances.get(db, made.uuid), is_new=True)
 
-    reported = report(ctx, made.uuid, GuestInfo(features=features))
+    reported = report(ctx, made.uuid, GuestInfo(traits=GuestTraits(seed_version=version)))
 
-    assert has_gateway_routes(db, reported, is_new=False) == (Feature.GATEWAY_ROUTES in features)
+    assert has_gateway_routes(reported, is_new=False) == (version == 3)
 
 
-@pytest.mark.parametrize("features", [(), (Feature.PORTABLE_SEED, Feature.NEW_MACHINE_ID)])
-def test_moved_guest_gets_the_seed_that_its_node_has_reported(db, ctx, features):
+@pytest.mark.parametrize("traits", [GuestTraits(seed_version=4), GuestTraits(seed_version=5, has_new_machine_id=True)])
+def test_moved_guest_gets_the_seed_that_its_node_has_reported(db, ctx, traits):
     made = created(ctx, ADDRESS)
-    assert has_portable_seed(db, instances.get(db, made.uuid), is_new=True)
+    assert has_portable_seed(instances.get(db, made.uuid), is_new=True)
 
-    reported = report(ctx, made.uuid, GuestInfo(features=features))
+    reported = report(ctx, made.uuid, GuestInfo(traits=traits))
 
-    assert has_portable_seed(db, reported, is_new=False) == bool(features)
-    assert has_new_machine_id(reported, OperationKind.MIGRATE) == bool(features)
+    assert has_portable_seed(reported, is_new=False) == (traits.seed_version == 5)
+    assert has_new_machine_id(reported, OperationKind.MIGRATE) == traits.has_new_machine_id
 
 
 def test_only_a_fork_and_a_create_from_a_snapshot_get_a_new_machine_id(db, ctx):
@@ -222,7 +217,7 @@ def test_rebuilt_instance_has_its_addresses_and_gets_its_user_data_back(db, ctx)
     for body in (ADDRESS, naming(mac=interface.mac)):
         with pytest.raises(AddressTaken, match=UUID):
             create(ctx, body)
-    assert rebuilt.guest["features"] == ["addresses"]
+    assert rebuilt.guest["seed_version"] == 2
     scope = NodeScope(db, ctx)
     scope.call(guests.report_user_data, rebuilt.node_id, UUID, "#!/bin/sh\nanother")
     assert [guest.lost_user_data_sha256 for guest in instances.guests(db, "a")] == [digest]
@@ -245,33 +240,22 @@ def test_duplicate_of_existing_guests_is_reported_and_stays_taken_for_the_surviv
         create(ctx, naming(mac=MAC))
 
 
-def test_addresses_need_a_new_worker_and_no_user_network(db, ctx):
-    offer(ctx, "a", features=(Feature.ADDRESSES,), user_networks=("lan",))
+def test_addresses_need_another_than_a_user_network(db, ctx):
+    offer(ctx, "a", user_networks=("lan",))
     refusal = refused(create(ctx, ADDRESS))
     assert (refusal.code, refusal.stage) == ("invalid_request", "fixed_addresses")
     assert "fixed addresses" in json.dumps([remedy.as_dict() for remedy in refusal.remedies()])
 
-    node(db, ctx, "old")
-    offer(ctx, "old")
-    assert refused(create(ctx, ADDRESS)).stage == "features"
-
-    node(db, ctx, "new")
-    offer(ctx, "new", features=(Feature.ADDRESSES,))
-    assert created(ctx, ADDRESS).node == "new"
+    node(db, ctx, "bridged")
+    offer(ctx, "bridged")
+    assert created(ctx, ADDRESS).node == "bridged"
 
 
-def test_search_domains_need_a_new_worker(db, ctx):
-    offer(ctx, "a", features=(Feature.ADDRESSES,))
-    assert refused(create(ctx, naming(search=["example.org"]))).stage == "features"
-
-    node(db, ctx, "new")
-    offer(ctx, "new", features=(Feature.ADDRESSES, Feature.DNS_SEARCH))
+def test_search_domains_reach_the_interface(db, ctx):
+    offer(ctx, "a")
     made = created(ctx, naming(search=["example.org"]))
-    node_registry.report_worker(db, "a", asdict(Abilities(version="1", networks=("search",), features=tuple(Feature))))
-    ctx.views.view(fresh_since=ctx.elapsed())
-    created(ctx, naming("search", dns=["192.0.2.1"]))
 
-    [interface] = domain_interfaces(db, instances.get(db, made.uuid), is_new=True)
+    [interface] = domain_interfaces(instances.get(db, made.uuid), is_new=True)
     assert interface.search == ("example.org",)
 
 

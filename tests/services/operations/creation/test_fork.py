@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.simulated.state import read_state
-from fleet.ledger.nodes import node_registry
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
@@ -124,13 +123,6 @@ def test_fork_ignores_a_later_resize(rig: Rig) -> None:
 
     assert rig.carry_out(copy.operation_id) is WorkResult.DONE
     assert_sizes(rig, copy.uuid, size)
-
-
-def test_node_with_an_older_worker_is_refused(rig: Rig) -> None:
-    source = running(rig, "n1")
-    node_registry.report_worker(rig.db, "n1", {"version": "libvirt 9.0"})
-    with pytest.raises(Conflict, match="too old"):
-        forked(rig, source)
 
 
 def test_deadline_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None:

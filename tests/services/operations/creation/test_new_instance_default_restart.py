@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
@@ -66,11 +65,3 @@ def test_repeated_create_gets_its_first_instance_after_the_setting_has_changed(s
     assert create() == first
     assert policy(site, first) == "on-failure"
     assert policy(site, site.create(disk_gb=1)) == "no"
-
-
-def test_dry_run_and_create_avoid_a_worker_that_cannot_restart(site):
-    node_registry.report_worker(site.db, "small", {"version": "0.1.0", "features": []})
-
-    assert site.call("POST", "/placements/explain", **SMALL)["outcome"] != "ranked"
-    assert not site.client.post("/instances", json=SMALL).is_success
-    assert site.call("POST", "/placements/explain", **SMALL, restart="no")["outcome"] == "ranked"

@@ -83,7 +83,7 @@ def test_invalid_request_names_its_field_and_changes_nothing(ctx):
     assert rows(ctx.database, "SELECT uuid FROM instances") == []
 
 
-def test_node_needs_the_feature_the_firmware_the_architecture_and_room(ctx):
+def test_node_needs_the_firmware_the_architecture_and_room(ctx):
     add_iso(ctx.database, "huge", size_bytes=2**55)
     assert "sufficient_free_disk" in refused(create(ctx, BOX, cdroms=["installer", "huge"])).counts
     assert "arch" in refused(create(ctx, BOX, cdroms=["arm"])).counts
@@ -92,17 +92,13 @@ def test_node_needs_the_feature_the_firmware_the_architecture_and_room(ctx):
     assert "features" in refused(create(ctx, BOX, cdroms=["modern"])).counts
     created(ctx, BOX)
 
-    offer(ctx, "a", "lan", features=without(Feature.DRIVES))
-    assert "features" in refused(create(ctx, BOX)).counts
-    assert "features" in refused(create(ctx, image="debian", virtual_hardware={"tablet": True})).counts
-
 
 def test_redirected_create_keeps_its_needs(ctx):
-    made = created(ctx, BOX)
-    host(ctx, "old", features=without(Feature.DRIVES))
-    host(ctx, "new")
+    made = created(ctx, BOX, cdroms=["modern"])
+    host(ctx, "bios", features=without(Feature.UEFI))
+    host(ctx, "uefi")
 
-    assert redirected(ctx.database, ctx, made) == "new"
+    assert redirected(ctx.database, ctx, made) == "uefi"
 
 
 def test_batch_and_group_hold_the_disc_for_each_instance(ctx):
@@ -155,10 +151,7 @@ def test_tablet_can_be_added_and_taken_away(ctx):
     assert "next stopped and started" in updated.warnings[0]
     assert update(ctx, made, drives=True).instance.request["virtual_hardware"] == {"tablet": True, "drives": True}
 
-    offer(ctx, "a", "lan", features=without(Feature.DRIVES))
     assert "virtual_hardware" not in update(ctx, made, tablet=False, drives=False).instance.request
-    with pytest.raises(Conflict):
-        update(ctx, made, tablet=True)
 
 
 def test_drives_stay_with_a_disc_or_a_blank_disk(ctx):

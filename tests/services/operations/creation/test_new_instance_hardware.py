@@ -82,7 +82,7 @@ def test_refusal_says_what_the_nodes_lack(ctx):
         ([Feature.TPM], "1 without swtpm"),
         ([Feature.SECURE_BOOT, Feature.UEFI], "1 without the Secure Boot firmware"),
         ([Feature.SATA], "1 without its disk bus"),
-        ([Feature.DRIVES, Feature.TPM], "1 too old"),
+        ([Feature.UEFI], "1 without a feature that it needs"),
     ):
         offer(ctx, "a", "lan", features=without(*lacking))
         refusal = refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS))

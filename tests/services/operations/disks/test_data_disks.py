@@ -13,7 +13,6 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges
 from fleet.ledger.claims import claim_grants
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
 from fleet.model.operation import CHANGING_STEP
@@ -94,8 +93,6 @@ def test_invalid_input_and_dry_runs_change_nothing(site):
 
 
 def test_guests_that_fleet_cannot_change_are_refused(site):
-    node_registry.report_worker(site.db, "small", {"version": "9.0", "features": []})
-    assert "upgrade it" in site.call("POST", "/disks", 409, **asdict(LOGS))["detail"]
     fleet_setup.execute(site.db, "UPDATE instances SET origin = 'adopted'")
     assert "adopted" in site.call("POST", "/disks", 409, **asdict(LOGS))["detail"]
     site.uuid = site.create(external=True).uuid

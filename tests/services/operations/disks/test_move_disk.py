@@ -11,7 +11,6 @@ from fleet.hypervisor.disk_rules import spare_in_use
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
 from fleet.model.resources import Amounts
@@ -98,8 +97,6 @@ def test_refusal_says_why_and_changes_nothing(site):
     publish("small", bulk={"offline": "it is not mounted"})
     assert "pool bulk is offline" in refusal("root", "bulk", 409)
     assert "pool bulk is offline" in refusal("archive", "default", 409)
-    node_registry.report_worker(site.db, "small", {"features": ["data_disks"]})
-    assert "lacks the feature `move_disk`" in refusal("root", "bulk", 409)
     site.call("POST", "/disks/root/move", 403, pool="bulk", assume_current=True)
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
@@ -18,7 +17,7 @@ from tests.support.rigs.attempts import finish_operations, worker_of
 from tests.support.services import placement_setup
 
 
-def test_gpu_guest_moves_only_while_stopped_and_from_a_worker_that_can(db: Database, tmp_path: Path) -> None:
+def test_gpu_guest_moves_only_while_stopped(db: Database, tmp_path: Path) -> None:
     ctx = placement_setup.context(db)
     worker = worker_of(ctx, lambda name: simulated_hypervisor(tmp_path, name))
     fleet_setup.register(db, "a", backend="simulated")
@@ -40,7 +39,3 @@ def test_gpu_guest_moves_only_while_stopped_and_from_a_worker_that_can(db: Datab
     assert (domain.gpu_uuids, domain.memory_mb) == (("new",), 128)
     assert gpu_setup.bound(db) == {"new": uuid}
     fleet_setup.assert_exact(db)
-
-    node_registry.report_worker(db, "b", {"version": "libvirt 9.0", "features": []})
-    with pytest.raises(Conflict, match="lacks the feature `hardware`"):
-        migrate_instance(ctx, instances.get(db, uuid))

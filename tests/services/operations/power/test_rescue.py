@@ -7,7 +7,6 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import charges
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import refused
 from fleet.model.errors import Conflict
@@ -95,8 +94,6 @@ def test_refusal_says_why_and_changes_nothing(site):
     assert "101 GiB more in pool default" in refusal(507, image=rescue_image(site.db, "huge", min_disk_gb=100))
     finish(site, "/start")
     assert "fleet instance stop" in refusal(409, image="tools")
-    node_registry.report_worker(site.db, "small", {"version": "9.0.0", "features": []})
-    assert "lacks the feature `rescue`" in refusal(409, image="tools")  # a stop would not help
 
 
 def test_tenant_at_its_disk_quota_can_rescue(site):

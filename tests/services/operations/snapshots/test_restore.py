@@ -89,7 +89,7 @@ def test_open_restore_holds_its_snapshot_and_ends_the_sleep(site: Outage) -> Non
         protect(site, uuid)
 
     assert site.carry_out(operation) == "done"
-    assert (site.instance(uuid).shown_state, site.instance(uuid).guest["features"]) == ("stopped", ["snapshots"])
+    assert (site.instance(uuid).shown_state, site.instance(uuid).guest["own_disk"]) == ("stopped", True)
     catalogue.delete(site.context, snapshot, by="test")
     assert store_of(site).uuids() == set()
 
@@ -127,9 +127,9 @@ def test_evacuation_restores_the_latest_snapshot_and_says_how_old_it_is(site: Ou
     assert "snapshot latest, which is 2h" in moves[saved].details["data_lost"]
 
     assert site.run(site.evacuate(restore=True, rebuild=True)).state == "done"
-    outcomes = [(site.instance(uuid).state, site.instance(uuid).guest.get("features")) for uuid in moves]
+    outcomes = [(site.instance(uuid).state, site.instance(uuid).guest.get("own_disk")) for uuid in moves]
     assert dict(zip(moves, outcomes, strict=True)) == {
-        saved: ("running", ["snapshots"]),
+        saved: ("running", True),
         unsaved: ("running", None),
         protected: ("lost", None),
     }
@@ -228,15 +228,17 @@ def test_snapshot_keeps_the_files_of_a_kernel_image_only(site: Outage) -> None:
     assert images.delete_unused(site.db) == 2
 
 
-def test_migration_behind_a_restore_does_not_go_to_an_older_worker(site: Outage) -> None:
-    (uuid,) = site.fill(1)
+def test_migration_behind_a_restore_does_not_go_to_a_node_without_the_restored_devices(site: Outage) -> None:
+    (uuid,) = site.fill(1, virtual_hardware={"disk_bus": "sata"})
     snapshot = taken(site, uuid)
     stop(site, uuid)
+    execute(site.db, "UPDATE instances SET request = JSON_REMOVE(request, '$.virtual_hardware')")
+    execute(site.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.virtual_hardware')")
     restore = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
     migration = begin(site, uuid, "n2")
     site.as_node("n2").call(guests.report_worker, "n2", Abilities(version="1"))
 
     assert site.carry_out(restore) == "done"
     assert site.carry_out(migration) == "failed"
-    assert "lacks the feature `snapshots`" in (site.operation(migration).error or "")
+    assert "lacks the feature `sata`" in (site.operation(migration).error or "")
     assert site.homes(uuid) == ["n1"]

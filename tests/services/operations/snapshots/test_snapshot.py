@@ -50,7 +50,7 @@ def test_refusals_name_their_cause(site: Outage) -> None:
     with pytest.raises(Conflict, match="store is full"):
         take_snapshot(with_settings(site.context, snapshots_reservation_gb=10**7), uuid, None, None)
     node_registry.report_worker(site.db, "n1", {"version": "9.0.0"})
-    with pytest.raises(Conflict, match="lacks the feature `snapshots`"):
+    with pytest.raises(Conflict, match="lacks snapshots"):
         take_snapshot(site.context, uuid, None, None)
     assert_nothing_is_left(site)
 

@@ -217,7 +217,7 @@ def test_offers_of_0_5_0_are_read_from_their_separate_lists() -> None:
         "network_access": [{"closed_networks": ["lan"], "absent_default": ["prod"]}],
     }
 
-    assert record._offers_in(header) == [
+    assert [replace(offer, worker_lacks=()) for offer in record._offers_in(header)] == [
         Offer(
             networks=("lan", "nat"),
             machines=("q35",),

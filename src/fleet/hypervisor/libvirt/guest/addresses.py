@@ -24,7 +24,7 @@ def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     known = link.definition(domain)
     guest = GuestInfo(
         machine=known.machine,
-        features=known.domain.features,
+        traits=known.domain.traits,
         macs=known.domain.macs,
         virtual_hardware=known.domain.present_hardware,
     )

@@ -17,7 +17,7 @@ _log = get_logger(__name__)
 
 
 def device_features(host: Host) -> list[Feature]:
-    features = [Feature.SERIAL]
+    features = []
     if (ZONES / "UTC").is_file():
         features.append(Feature.CLOCK)
     if host.arch == "x86_64":

@@ -13,7 +13,7 @@ from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
 WITHOUT_IPV6: Final = "fleet-ipv4-1"
 WITH_IPV6: Final = "fleet-dual-1"
 # Some renderers of cloud-init leave SLAAC or DHCP on, whatever the seed says. These filters extend the first two, and
-# keep the offers of useless addresses from the guest. Only a node with `Feature.PORTABLE_SEED` has them.
+# keep the offers of useless addresses from the guest.
 STATIC_IPV4: Final = "fleet-static-ipv4-1"
 STATIC_IPV6: Final = "fleet-static-ipv6-1"
 STATIC_DUAL: Final = "fleet-static-dual-1"

@@ -1,8 +1,73 @@
 """Keep only the features that describe a host."""
 
+from typing import Any
+
+from fleet.ledger.migrations.rewriting import Row, rewrite
+
 revision = "r0040"
 down_revision = "r0039"
 
+HOST_FEATURES = frozenset(
+    {
+        "clock",
+        "e1000e",
+        "filter",
+        "guest_os",
+        "io_thread",
+        "network_limits",
+        "sata",
+        "secure_boot",
+        "snapshots",
+        "tpm",
+        "uefi",
+        "vmxnet3",
+    }
+)
+GUEST_FLAGS = {"uefi": "has_uefi", "tpm": "had_tpm", "snapshots": "own_disk", "new_machine_id": "has_new_machine_id"}
+
 
 def upgrade() -> None:
-    pass
+    rewrite("nodes", _node, key=("id",), documents=("worker",), where="worker IS NOT NULL")
+    has_features = "JSON_EXTRACT(guest, '$.features') IS NOT NULL OR JSON_EXTRACT(request, '$.features') IS NOT NULL"
+    rewrite("instances", _instance, key=("uuid",), documents=("guest", "request"), where=has_features)
+    rewrite("node_spawns", _spawn, key=("arch", "pool"), documents=("request",))
+
+
+def _node(row: Row) -> Row | None:
+    if not row["worker"]:
+        return None
+    worker = _with_host_features(row["worker"])
+    return None if worker == row["worker"] else {"worker": worker}
+
+
+def _spawn(row: Row) -> Row:
+    return {"request": _with_host_features(row["request"])}
+
+
+def _instance(row: Row) -> Row:
+    changes = {}
+    if "features" in row["request"]:
+        changes["request"] = _with_host_features(row["request"])
+    if "features" in (row["guest"] or {}):
+        changes["guest"] = _with_own_facts(row["guest"], row["request"])
+    return changes
+
+
+def _with_host_features(document: dict[str, Any]) -> dict[str, Any]:
+    if "features" not in document:
+        return document
+    return {**document, "features": [name for name in document["features"] if name in HOST_FEATURES]}
+
+
+def _with_own_facts(guest: dict[str, Any], request: dict[str, Any]) -> dict[str, Any]:
+    """The features of the guest's devices need no fact of their own: they follow from its `virtual_hardware`."""
+    facts = dict(guest)
+    features = facts.pop("features")
+    facts |= {fact: True for feature, fact in GUEST_FLAGS.items() if feature in features}
+    if "portable_seed" in features:
+        facts["seed_version"] = 5
+    elif "gateway_routes" in features:
+        facts["seed_version"] = 4 if request.get("interfaces") else 3
+    elif "addresses" in features:
+        facts["seed_version"] = 2
+    return facts

@@ -3,12 +3,10 @@
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LeasedOperation
 from fleet.model.operation_params import DiscParams, PowerParams
-from fleet.services.base.features import require_feature
 from fleet.services.operations.obstacles import Situation
 
 
@@ -29,7 +27,6 @@ def require_possible(situation: Situation) -> None:
             has_disc = DiscParams.of(earlier.params).image_id is not None
     if not has_disc:
         raise Conflict(f"the instance has no disc in drive 1: `fleet instance cdrom insert {situation.full_name} ISO`")
-    require_feature(situation.db, instance.node, Feature.DRIVES)
 
 
 def late_problem(leased: LeasedOperation, instance: InstanceView) -> str | None:

@@ -15,7 +15,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import NeedsStop
-from fleet.model.features import Feature
 from fleet.model.hardware import Assignment, DeviceGroup
 from fleet.model.request import parse_placement_request
 from fleet.model.sizes import Size, larger
@@ -23,7 +22,6 @@ from fleet.model.stock import Stock
 from fleet.model.stored_request import only_fields
 from fleet.model.supply import Need
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.operations.moves.hardware_moves import device_names, require_unprotected_devices
 from fleet.services.operations.node.node_queries import ask_domains
 
@@ -75,7 +73,6 @@ def refit_of(
         what = "dedicated cores, huge pages or a size that uses them" if changes_cell else "its devices"
         problem = f"the instance is {instance.shown_state}, and only a stopped one can change {what}"
         raise NeedsStop(problem, state=str(instance.shown_state))
-    require_feature(db, instance.node, Feature.HARDWARE)
     given_up = _devices_given_up(db, instance, resources, dedicated=options["dedicated"])
     require_unprotected_devices(instance, sorted({group.name for group in given_up}))
     return Refit(options, reserved, given_up)

@@ -16,7 +16,6 @@ from fleet.ledger.records.queue import migration
 from fleet.model import custom_resources, hardware
 from fleet.model.admission import Admitted
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.node import NodeAbilities
 from fleet.model.operation import OperationView
@@ -27,7 +26,6 @@ from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import require_declared
-from fleet.services.base.features import require_feature
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.changes.refit import Refit, refit_of, require_no_process
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX
@@ -172,10 +170,6 @@ class _Request:
         if self.target.disk_gb < disk_gb:
             problem = f"the disk has {disk_gb} GiB and cannot shrink, because that would delete data"
             raise InvalidRequest(problem, errors=[{"field": "disk_gb", "message": problem}])
-        if not node.resizes:  # compat(0.1.0): workers of builds before it
-            raise Conflict(f"the worker of node {instance.node} is too old to resize guests; upgrade it")
-        if self.adds_resources:
-            require_feature(self.ctx.database, instance.node, Feature.CUSTOM_RESOURCES)
 
     def submit(self) -> Resizing | Refusal | None:
         """None: the instance has changed since it was read."""

@@ -7,13 +7,11 @@ from typing import Final
 from fleet.ledger import updates
 from fleet.ledger.backup import loading
 from fleet.ledger.checks import address_list
-from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, surveys
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
-from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.inheritance import outside_warnings
 from fleet.model.interfaces import held_addresses
@@ -25,7 +23,6 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.update import HARDWARE_FIELDS, PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.base.time_zones import require_known_clock
 from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.engine.submit import own_instance
@@ -75,7 +72,7 @@ def update_instance(
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
         nearest = misspellings.of_refusal(ctx, NodeNotFound.code, [pin], "", is_admin=namespace is None)
         raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
-    _require_able_worker(db, instance, wanted)
+    _require_suitable_guest(instance, wanted)
     if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
         surveys.doubt(db, uuid)
     config = ctx.configuration()
@@ -135,13 +132,9 @@ def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, *, is_admin
         require_machine(instance)
 
 
-def _require_able_worker(db: Database, instance: InstanceView, wanted: InstanceUpdate) -> None:
-    if wanted.restart is RestartPolicy.ON_FAILURE:
+def _require_suitable_guest(instance: InstanceView, wanted: InstanceUpdate) -> None:
+    if wanted.restart is RestartPolicy.ON_FAILURE or wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
         require_machine(instance)
-        require_feature(db, instance.node, Feature.RESTART)
-    if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
-        require_machine(instance)
-        require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
     if any(
         getattr(instance.virtual_hardware, name) != value for name, value in wanted.virtual_hardware.changes.items()
     ):
@@ -159,7 +152,7 @@ def _require_own_domain(instance: InstanceView) -> None:
 
 def _firmware_warnings(result: UpdateResult, wanted: InstanceUpdate) -> list[str]:
     warnings = []
-    has_uefi = Feature.UEFI in result.before.guest.get("features", ())
+    has_uefi = result.before.guest.get("has_uefi")
     old_firmware = result.before.virtual_hardware.firmware or (GuestFirmware.UEFI if has_uefi else GuestFirmware.BIOS)
     new_firmware = result.after.virtual_hardware.firmware
     if new_firmware and new_firmware.of_disk is not old_firmware.of_disk:
@@ -206,6 +199,4 @@ def wake_worker(ctx: Context, instance: InstanceView) -> None:
     node = node_registry.get(ctx.database, instance.node) if instance.node and not instance.external else None
     if node is None or node.backend in WITHOUT_DRIVER:
         return
-    # compat(0.1.0): its workers write no updates.
-    if node.worker is None or node.worker.get("updates"):  # a simulated node reports no abilities
-        ctx.wake(WakeUp(instance.uuid, node.node_id, instance.revision))
+    ctx.wake(WakeUp(instance.uuid, node.node_id, instance.revision))

@@ -3,10 +3,15 @@
 from fleet.ledger.checks import address_list
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import addresses
-from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.features import Feature
-from fleet.model.interfaces import Interface, interfaces_of
+from fleet.model.interfaces import (
+    DERIVED_MACS_VERSION,
+    GATEWAY_ROUTES_VERSION,
+    PORTABLE_SEED_VERSION,
+    Interface,
+    interfaces_of,
+    seed_version_of,
+)
 from fleet.model.lifecycle import OperationKind, Origin
 from fleet.model.request import InstanceRequest
 
@@ -23,27 +28,27 @@ def awaits_first_report(instance: InstanceView) -> bool:
     return instance.origin is Origin.REBUILT and "macs" in instance.guest and "machine" not in instance.guest
 
 
-def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
+def domain_interfaces(instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
     """compat(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
     has_settings = any(instance.request.get(name) for name in ("fixed_addresses", "interfaces", "identity"))
-    is_current = has_settings or _is_made_with(db, instance, Feature.ADDRESSES, is_new=is_new)
+    is_current = has_settings or _has_version(instance, DERIVED_MACS_VERSION, is_new=is_new)
     return interfaces_of(instance.uuid, instance.request) if is_current else ()
 
 
-def has_gateway_routes(db: Database, instance: InstanceView, *, is_new: bool) -> bool:
+def has_gateway_routes(instance: InstanceView, *, is_new: bool) -> bool:
     """compat(0.2.0): its guests get none. A seed must be the same on each node, because the guest may be reading it."""
     if instance.request.get("interfaces"):
         return True
     if not instance.request.get("fixed_addresses"):
         return False
-    return _is_made_with(db, instance, Feature.GATEWAY_ROUTES, is_new=is_new)
+    return _has_version(instance, GATEWAY_ROUTES_VERSION, is_new=is_new)
 
 
-def has_portable_seed(db: Database, instance: InstanceView, *, is_new: bool) -> bool:
+def has_portable_seed(instance: InstanceView, *, is_new: bool) -> bool:
     """compat(0.4.0): its guests have an earlier seed until their node reports that they have adopted this version."""
     if not (instance.request.get("interfaces") or instance.request.get("fixed_addresses")):
         return False
-    return _is_made_with(db, instance, Feature.PORTABLE_SEED, is_new=is_new)
+    return _has_version(instance, PORTABLE_SEED_VERSION, is_new=is_new)
 
 
 def has_new_machine_id(instance: InstanceView, kind: OperationKind) -> bool:
@@ -51,7 +56,7 @@ def has_new_machine_id(instance: InstanceView, kind: OperationKind) -> bool:
     if "identity" in instance.request:
         return False
     if _is_reported(instance):
-        return Feature.NEW_MACHINE_ID in instance.guest.get("features", ())
+        return "has_new_machine_id" in instance.guest
     return kind is OperationKind.FORK or (kind is OperationKind.CREATE and "snapshot" in instance.request)
 
 
@@ -59,12 +64,8 @@ def _is_reported(instance: InstanceView) -> bool:
     return "machine" in instance.guest or "macs" in instance.guest
 
 
-def _is_made_with(db: Database, instance: InstanceView, feature: Feature, *, is_new: bool) -> bool:
+def _has_version(instance: InstanceView, version: int, *, is_new: bool) -> bool:
+    """Whether its seed is at least of this version."""
     if _is_reported(instance):
-        return feature in instance.guest.get("features", ())
-    if is_new:
-        return True  # a worker without the feature ignores it, and its report then lacks the feature
-    # The node has not reported the guest, but may have started it.
-    node = node_registry.get(db, instance.node or "")
-    features = node.worker.get("features", ()) if node and node.worker else ()
-    return instance.origin is Origin.CREATED and feature in features
+        return seed_version_of(instance.guest) >= version
+    return is_new or instance.origin is Origin.CREATED  # its node may have started the guest without a report

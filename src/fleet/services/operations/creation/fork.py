@@ -20,9 +20,7 @@ from fleet.model import disk_identity
 from fleet.model.admission import Admitted
 from fleet.model.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, Forbidden, NameTaken, NotFound
-from fleet.model.features import Feature
 from fleet.model.instance_group import tags_outside_group
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
@@ -104,7 +102,7 @@ def fork(
         raise Conflict(CONTENDED)
 
     def place_beside(source: InstanceView, queue: list[OperationView], keyed: Keyed | None) -> Created | Refusal:
-        _require_able_worker(ctx.database, source)
+        _require_features(ctx.database, source)
         has_cores_or_pages = request.dedicated or request.huge_pages_mb > 0
         if force and has_cores_or_pages:
             raise Conflict("dedicated cores and huge pages cannot be overcommitted; fork the instance without force")
@@ -186,23 +184,10 @@ def _size_of_copy(db: Database, source: InstanceView) -> Size:
     return settled_sizes(source, operations.unfinished(db, source.uuid)).of_new_domain
 
 
-def _require_able_worker(db: Database, source: InstanceView) -> None:
-    """A fork passes no stage, and its node may have been rolled back."""
-    if source.has_cores_or_pages:
-        require_feature(db, source.node, Feature.HARDWARE)
-    if source.custom_resources:
-        require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
-    if "virtual_hardware" in source.request:
-        for feature in (Feature.DRIVES, *sorted(source.virtual_hardware.features)):
-            require_feature(db, source.node, feature)
-    if source.data_disks:
-        require_feature(db, source.node, Feature.DATA_DISKS)
-    if source.pool != DEFAULT_POOL:
-        require_feature(db, source.node, Feature.ROOT_POOL)
-    node = node_registry.get(db, source.node or "")
-    # compat(0.1.0): workers of builds before it
-    if node is not None and node.worker is not None and not node.worker.get("forks"):
-        raise Conflict(f"the worker of node {node.name} is too old to fork; upgrade it")
+def _require_features(db: Database, source: InstanceView) -> None:
+    """A fork passes no stage, and its node may have lost a package since the source was made."""
+    for feature in sorted(source.virtual_hardware.features):
+        require_feature(db, source.node, feature)
 
 
 # The reports of the node

@@ -19,6 +19,7 @@ from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.ceilings import under_ceilings
 from fleet.model.descent import new_disk
 from fleet.model.errors import NoSuch
+from fleet.model.features import Feature
 from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -262,8 +263,7 @@ def preview_request(ctx: Context, namespace: str, request: InstanceRequest, imag
 
 def snapshot_needs(ctx: Context, request: InstanceRequest) -> dict[str, Any]:
     """Return the further fields of the placement request. `request` comes from `with_image`."""
-    features = reading.needed_features(ctx.database, request.snapshot)
-    return {"features": features} if features else {}
+    return {"features": [Feature.TPM.value]} if reading.restores_tpm(ctx.database, request.snapshot or None) else {}
 
 
 def image_of(ctx: Context, name: str) -> Image | None:

@@ -9,7 +9,6 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features, present_hardware
 from fleet.model.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
-from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
@@ -27,12 +26,12 @@ def has_own_disk(instance: InstanceView) -> bool:
     """Whether its disk comes from a snapshot, and so has no base. Before the node's first report, the request says."""
     if not instance.guest:
         return "snapshot" in instance.request
-    return Feature.SNAPSHOTS in instance.guest.get("features", ())
+    return "own_disk" in instance.guest
 
 
 def had_tpm(instance: InstanceView) -> bool:
     """Whether a TPM was ever made for it. Each new domain gets this fact, so it outlasts nodes and `--no-tpm`."""
-    return Feature.TPM in instance.guest.get("features", ())
+    return "had_tpm" in instance.guest
 
 
 def with_missing_tpm(arrival: InstanceChange, guest: GuestInfo | None) -> InstanceChange:
@@ -43,7 +42,7 @@ def with_missing_tpm(arrival: InstanceChange, guest: GuestInfo | None) -> Instan
 
 
 def firmware_of(instance: InstanceView, image: Image | None) -> Firmware:
-    if Feature.UEFI in instance.guest.get("features", ()):
+    if instance.guest.get("has_uefi"):
         return Firmware.UEFI
     if instance.guest.get("machine"):  # its node has reported a real domain, which outranks the image
         return Firmware.BIOS
@@ -58,12 +57,9 @@ def virtio_disks_of(instance: InstanceView) -> tuple[str, ...]:
 
 def facts_with_disk(facts: Mapping[str, Any], *, own_disk: bool) -> Mapping[str, Any]:
     """Return a guest's facts after its disk was replaced. A move must know this even if the node could not report."""
-    features = {*facts.get("features", ())} - {Feature.SNAPSHOTS}
     if own_disk:
-        features.add(Feature.SNAPSHOTS)
-    if features == {*facts.get("features", ())}:
-        return facts
-    return {**facts, "features": [feature.value for feature in Feature if feature in features]}
+        return {**facts, "own_disk": True}
+    return {name: value for name, value in facts.items() if name != "own_disk"}
 
 
 def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
@@ -78,6 +74,7 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         "machine": guest.machine[:FACT_LENGTH_MAX],  # an overlong one would make the guest impossible to move
         "addresses": valid_addresses(guest.addresses)[:FACT_LENGTH_MAX],
         "ports": dict(ports[:FACT_LENGTH_MAX]),
+        **guest.traits.as_facts(),
     }
     if guest.macs is not None:
         facts["macs"] = valid_macs(guest.macs)
@@ -87,8 +84,6 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
     if guest.seed_utc_offset_seconds is not None and abs(guest.seed_utc_offset_seconds) <= UTC_OFFSET_SECONDS_MAX:
         facts[SEED_OFFSET] = guest.seed_utc_offset_seconds
-    if guest.features:
-        facts["features"] = [feature.value for feature in Feature if feature in guest.features]
     if guest.cpu_features:
         facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
     if guest.panic_device:

@@ -18,7 +18,6 @@ from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
@@ -31,7 +30,6 @@ from fleet.model.operation import (
 )
 from fleet.model.operation_params import Displacement, EvacuationParams
 from fleet.model.resources import Amounts
-from fleet.services.base.features import has_feature
 from fleet.services.disk_snapshots import history
 from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.deletion import clean
@@ -161,9 +159,7 @@ def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskA
         "reused_disks": disk_actions.names(actions, DiskAction.KEPT, DiskAction.SET_ASIDE),
         "reuses_disk": EvacuationParams.of(operation.leased.params).method == EvacuationMethod.RESTART,
     }
-    has_settings_to_apply = overrides["starts"] and "interfaces" in instance.request
-    # compat(0.4.0): its worker keeps the seed on shared storage, and would record the new settings as applied.
-    if has_settings_to_apply and has_feature(operation.db, operation.leased.node, Feature.PORTABLE_SEED):
+    if overrides["starts"] and "interfaces" in instance.request:
         instance = boot_settings.renew(operation, instance)
         overrides["portable_seed"] = True  # the guest adopts this version, as at any other start
     if ROOT in disk_actions.names(actions, DiskAction.KEPT):

@@ -1,14 +1,12 @@
 """Telling a migration to finish now, at the price of a longer pause. The source's worker polls for that request."""
 
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import OperationView
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.operations.engine.cancel import event_of
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
 
@@ -18,9 +16,6 @@ def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by
     db = ctx.database
     if operation.kind is not OperationKind.MIGRATE:
         raise Conflict(f"only a migration can be told to finish; this operation is of kind {operation.kind}")
-    instance = instances.get(db, operation.instance_uuid)
-    if instance is not None and operation.finished_at is None:
-        require_feature(db, instance.node, Feature.MIGRATION_LIMITS)
     event = event_of(operation, "migration finish requested", by, max_pause_seconds=max_pause_seconds)
     is_stored = migration.request_finish(db, operation.uuid, max_pause_seconds, event)
     ctx.fault("api_after_finish_commit")

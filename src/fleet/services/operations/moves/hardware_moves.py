@@ -16,12 +16,10 @@ from fleet.ledger.nodes import supplies
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InstanceProtected, NeedsStop
-from fleet.model.features import Feature
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LeasedOperation
 from fleet.names import qualified
-from fleet.services.base.features import require_feature
 
 STARTED: Final = "the guest was started before its move; stop it, and ask again"
 
@@ -54,7 +52,6 @@ def require_replaceable(db: Database, instance: InstanceView, *, replaces_device
         raise needs_stop
     if any(operation.kind is OperationKind.START for operation in operations.unfinished(db, instance.uuid)):
         raise Conflict(f"the instance has {what} and is about to start, so it cannot move")
-    require_feature(db, instance.node, Feature.HARDWARE)
 
 
 def passthrough_in_use(db: Database, instance: InstanceView, verb: str) -> NeedsStop | None:

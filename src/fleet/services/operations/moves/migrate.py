@@ -63,6 +63,7 @@ from fleet.model.operation import (
     WorkResult,
 )
 from fleet.model.operation_params import MigrationParams, ResizeParams
+from fleet.model.present_hardware import features_of_guest
 from fleet.model.task import PARALLEL
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Id, Lane, NodeScope, node_call
@@ -222,7 +223,7 @@ def _preparation(
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
     if missing := _missing_features(db, instance, leased.node or ""):
-        why = f"the worker of the destination lacks the feature `{missing[0]}`, which the instance needs by now"
+        why = f"the destination lacks the feature `{missing[0]}`, which the instance needs by now"
         return operation.scope.call(abort, leased, why)
     if obstacle := hardware_moves.obstacle(db, instance, leased):
         return operation.scope.call(abort, leased, obstacle)
@@ -239,15 +240,15 @@ def _preparation(
 
 def _may_have_variables(instance: InstanceView) -> bool:
     """A guest keeps its UEFI variables when its owner changes its firmware to BIOS."""
-    return Feature.UEFI in instance.guest.get("features", ()) or instance.virtual_hardware.firmware is not None
+    return "has_uefi" in instance.guest or instance.virtual_hardware.firmware is not None
 
 
 def _missing_features(db: Database, instance: InstanceView, destination: str) -> list[str]:
-    """Placement has checked them, but a restore that ran in the meantime has given the guest a disk without a base."""
+    """Placement has checked them, but a restore that ran in the meantime may have given the guest other hardware."""
     node = node_registry.get(db, destination)
     if node is None or node.worker is None:
         return []
-    return [name for name in instance.guest.get("features", ()) if name not in node.worker.get("features", ())]
+    return [name for name in features_of_guest(instance.guest) if name not in node.worker.get("features", ())]
 
 
 @operation_call("migrate.variables", OperationKind.MIGRATE, lane=Lane.SLOW)

@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
@@ -14,7 +13,6 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import (
     MigrationStep,
@@ -25,7 +23,6 @@ from fleet.model.request import Reason
 from fleet.model.task import Move, Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX
 from fleet.services.operations.moves import hardware_moves
@@ -78,14 +75,7 @@ def migrate_instance(
         if moving is not None and MigrationParams.of(moving.params).bandwidth_mb != bandwidth_mb:
             raise Conflict(f"the instance is migrating already; to change the bandwidth, cancel {moving.uuid} first")
         return Migrating(instance.uuid, str(instance.state), reservation.holder)
-    require_bandwidth_limit(ctx.database, instance, bandwidth_mb)
     return begin_migration(ctx, instance, node, replaces_devices=replaces_devices, bandwidth_mb=bandwidth_mb, by=by)
-
-
-def require_bandwidth_limit(db: Database, instance: InstanceView, bandwidth_mb: int | None) -> None:
-    """compat(0.3.0): its workers ignore a limit. The cluster's default is no obstacle, so their nodes can drain."""
-    if bandwidth_mb:
-        require_feature(db, instance.node, Feature.MIGRATION_LIMITS)
 
 
 def begin_migration(

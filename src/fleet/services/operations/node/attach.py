@@ -13,12 +13,10 @@ from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.display import PROBLEMS, NoScreen
 from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, RateLimited
-from fleet.model.features import Feature
 from fleet.model.lifecycle import SLEEPING, InstanceState
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.operations.node.node_queries import ask_node
 from fleet.services.operations.obstacles import require_machine
 
@@ -136,7 +134,6 @@ def _node_of_running_guest(ctx: Context, instance: InstanceView, kind: SessionKi
     if node is None or instance.state is not InstanceState.RUNNING:
         wanted = "a console to attach" if is_serial else "a screen"
         raise Conflict(f"the instance is in state {state}; only a running guest has {wanted}", state=state)
-    require_feature(ctx.database, node.name, Feature.ATTACH if is_serial else Feature.SCREEN)
     return node.node_id
 
 

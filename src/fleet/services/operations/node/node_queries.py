@@ -144,7 +144,7 @@ def ask_whole_domains(
 
 
 def ask_surviving_disks(ctx: NodeAccess, node: NodeView, instance: InstanceView) -> frozenset[str]:
-    """Return the names of the instance's disks that the node sees. Its worker needs `Feature.REVIVE`."""
+    """Return the names of the instance's disks that the node sees."""
     disks = [asdict(disk) for disk in instance.disks]
     question = {"node": node.name, "surviving_disks": instance.uuid, "disks": disks}
     return ask_node(ctx, node.node_id, question, _DisksAnswer).names

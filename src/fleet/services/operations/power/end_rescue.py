@@ -24,13 +24,11 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, NewOperation
-from fleet.model.features import Feature
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.base.features import has_feature
 from fleet.services.operations.acceptance import refusal_of
 from fleet.services.operations.engine.guest_facts import facts_of
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, end_as_read, operation_call
@@ -59,12 +57,8 @@ def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None,
             submit(ctx, replace(requested, changes=(CancelRequest(earlier.uuid),)))
     if queue or _has_just_failed(db, uuid):
         return
-    if has_feature(db, instance.node, Feature.RESCUE):
-        # The rescue is not over yet: `running` would then mean the own system, which a fence or a crash starts again.
-        submit(ctx, replace(requested, changes=(_as_read(instance),), operation=_removal(ctx, instance)))
-    else:
-        # compat(0.3.0): after an evacuation to its worker, a shared pool keeps the disk until the instance's delete.
-        submit(ctx, with_end(ctx, instance, requested, is_removed=True))
+    # The rescue is not over yet: `running` would then mean the own system, which a fence or a crash starts again.
+    submit(ctx, replace(requested, changes=(_as_read(instance),), operation=_removal(ctx, instance)))
 
 
 def _has_just_failed(db: Database, uuid: str) -> bool:

@@ -20,7 +20,6 @@ from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model import power_events
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict, OperationLeaseLost
-from fleet.model.features import Feature
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState, RestartPolicy
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.node import NodeState
@@ -30,11 +29,10 @@ from fleet.model.operation import (
     WorkResult,
 )
 from fleet.model.operation_params import PowerParams
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
+from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.base.features import require_feature
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.boot import boot_settings, disc_boot, second_copies, stale_target
 from fleet.services.operations.boot.hardware import Equipment, equipment_of
@@ -135,8 +133,6 @@ def queue_power_change(
         instance = situation.instance
         queue = situation.queue
         assert instance.node_id is not None
-        if is_hard_reboot:
-            require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
         if from_disc:
             disc_boot.require_possible(situation)
         if new_tpm and not instance.virtual_hardware.tpm:
@@ -150,8 +146,6 @@ def queue_power_change(
         if kind is OperationKind.STOP and _disturbs_maintenance(ctx.database, instance, kind, force=force):
             raise Conflict(NODE_IN_MAINTENANCE, state=str(instance.state))
         timeout_seconds = shutdown_seconds or instance.shutdown_seconds
-        if is_graceful and timeout_seconds != SHUTDOWN_SECONDS_DEFAULT:
-            require_feature(ctx.database, instance.node, Feature.SHUTDOWN_TIMEOUT)
         params = PowerParams(
             shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc, new_tpm=new_tpm
         )

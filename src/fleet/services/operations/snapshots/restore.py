@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import images, operations
 from fleet.ledger.records.events import Event
@@ -101,10 +100,8 @@ def restore_instance(
             require_fit(ctx, snapshot, instance, disks, with_any_firmware=snapshot.instance_uuid == uuid)
             restored = restored_hardware.after_restore(db, instance, snapshot)
             restored_hardware.require_features(db, instance, restored)
-        if choice.subset:
-            require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
-        for needed in reading.needed_features(db, snapshot.uuid, disks):
-            require_feature(db, instance.node, Feature(needed))
+        if reading.restores_tpm(db, snapshot.uuid, disks):
+            require_feature(db, instance.node, Feature.TPM)
         warnings = (*choice.warnings(), *restored_hardware.warnings(instance, restored))
         for earlier in queue:
             is_same = (
@@ -120,7 +117,7 @@ def restore_instance(
             if submit(ctx, plan, _AFTER_COMMIT):
                 return accepted
             continue
-        _require_growth_possible(db, instance, queue)
+        _require_growth_possible(queue)
         merged = snapshot.merged_with(instance.data_disks, disks)
         changed = [disk.name for disk in merged if disk not in instance.data_disks]
         unconfirmed = {*instance.unconfirmed_disks, *changed}
@@ -173,8 +170,7 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
     return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
 
 
-def _require_growth_possible(db: Database, instance: InstanceView, queue: Sequence[OperationView]) -> None:
-    require_feature(db, instance.node, Feature.DATA_DISKS)
+def _require_growth_possible(queue: Sequence[OperationView]) -> None:
     for earlier in queue:
         if earlier.kind is OperationKind.SNAPSHOT:  # it would find disks in the list that do not exist yet
             problem = "this restore adds or grows a disk, and the instance has an unfinished snapshot"

@@ -1,0 +1,73 @@
+"""r0040 gives the rows that name a worker's release the form of today."""
+
+import json
+from typing import Any
+
+import pytest
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.migrations.versions import r0040_host_features
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import instances
+from fleet.model.present_hardware import features_of_guest
+from tests.support.ledger.fleet_setup import execute
+from tests.support.services import placement_setup
+
+MACHINE = {"machine": "pc-q35-7.2"}
+
+
+@pytest.fixture
+def uuid(db: Database) -> str:
+    ctx = placement_setup.context(db)
+    placement_setup.node(db, ctx, "a")
+    return placement_setup.created(ctx).uuid
+
+
+def upgrade_twice(db: Database) -> None:
+    for _ in range(2):
+        with db.migration_engine.begin() as conn, Operations.context(MigrationContext.configure(conn)):
+            r0040_host_features.upgrade()
+
+
+@pytest.mark.parametrize(
+    ("features", "facts"),
+    [
+        ([], {}),
+        (["addresses", "data_disks"], {"seed_version": 2}),
+        (["addresses", "gateway_routes", "snapshots"], {"seed_version": 3, "own_disk": True}),
+        (["addresses", "gateway_routes", "portable_seed"], {"seed_version": 5}),
+        (["uefi", "tpm", "new_machine_id"], {"has_uefi": True, "had_tpm": True, "has_new_machine_id": True}),
+    ],
+)
+def test_features_of_a_guest_become_facts(db: Database, uuid: str, features: list[str], facts: dict[str, Any]) -> None:
+    execute(db, "UPDATE instances SET guest = :guest", guest=json.dumps({**MACHINE, "features": features}))
+
+    upgrade_twice(db)
+
+    assert instances.get(db, uuid).guest == MACHINE | facts
+
+
+def test_guest_needs_of_a_host_what_it_needed_before(db: Database, uuid: str) -> None:
+    guest = {
+        "features": ["uefi", "addresses", "sata", "serial"],
+        "virtual_hardware": {"disk_bus": "sata", "serial": "1"},
+    }
+    execute(db, "UPDATE instances SET guest = :guest", guest=json.dumps(guest))
+
+    upgrade_twice(db)
+
+    assert features_of_guest(instances.get(db, uuid).guest) == ["sata", "uefi"]
+
+
+def test_nodes_and_requests_keep_only_features_of_a_host(db: Database, uuid: str) -> None:
+    features = ["uefi", "drives", "increments"]
+    request = {**instances.get(db, uuid).request, "features": features}
+    execute(db, "UPDATE instances SET request = :request", request=json.dumps(request))
+    execute(db, "UPDATE nodes SET worker = :worker", worker=json.dumps({"version": "9", "features": features}))
+
+    upgrade_twice(db)
+
+    assert instances.get(db, uuid).request == request | {"features": ["uefi"]}
+    assert node_registry.get(db, "a").worker == {"version": "9", "features": ["uefi"]}
