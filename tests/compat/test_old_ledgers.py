@@ -62,7 +62,7 @@ OPEN_WORK = """
     SELECT kind FROM operations JOIN nodes ON nodes.id = node_id WHERE finished_at IS NULL AND backend = 'simulated'
         AND nodes.state <> 'missing'
     UNION ALL SELECT kind FROM tasks WHERE finished_at IS NULL
-    UNION ALL SELECT name FROM instances WHERE state = 'creating' AND node_id IS NULL
+    UNION ALL SELECT name FROM instances WHERE state = 'pending'
     UNION ALL SELECT node FROM maintenance_guests
     UNION ALL SELECT name FROM disk_snapshots WHERE state = 'creating' AND operation_uuid = ''
 """

@@ -17,8 +17,11 @@ from tests.compat import baseline_files
 
 # The first release stored neither tasks nor parameters.
 _, *BASELINES = baseline_files.matching("*-sqlite.sql")
+# `named` does to the tasks what r0039 does.
 DOCUMENTS = """
-    WITH named AS (SELECT id, details, params,
+    WITH named AS (SELECT id, details,
+        CASE WHEN kind = 'rebalance' THEN JSON_REMOVE(params, '$.since', '$.nodes', '$.totals') ELSE params END
+            AS params,
         CASE WHEN kind = 'drain' AND node = '' THEN 'maintenance' ELSE kind END AS kind FROM tasks)
     SELECT kind, params FROM operations WHERE params IS NOT NULL
     UNION ALL SELECT kind || ' details', details FROM named

@@ -196,7 +196,6 @@ def test_both_passwords_work_during_a_rotation_and_only_with_verified_tls(server
         ("api", "DROP TABLE fleet.charges"),
         ("api", "SET GLOBAL read_only = OFF"),
         ("reconciler", "SELECT key_hash FROM fleet.namespace_keys"),
-        ("reconciler", "SELECT key_hash FROM fleet.read_only_keys"),
         ("reconciler", "UPDATE fleet.namespace_keys SET expires_at = NULL"),
         ("reconciler", "INSERT INTO fleet.namespace_keys (name) VALUES ('mine')"),
         ("reconciler", "SELECT answer FROM fleet.idempotency_keys"),

@@ -5,8 +5,7 @@ from typing import Final
 
 
 class InstanceState(StrEnum):
-    # compat(0.1.0-preview): it cannot read `pending`, so that is stored as `creating` without a node.
-    PENDING = "pending"  # waits for capacity
+    PENDING = "pending"  # waits for capacity, and has no node
     CREATING = "creating"
     RUNNING = "running"
     STOPPED = "stopped"
@@ -18,8 +17,9 @@ class InstanceState(StrEnum):
 
 POWERED: Final = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})  # its guest exists, and is on or off
 HAS_GUEST: Final = POWERED | {InstanceState.CREATING}
-SLEEPING: Final = "sleeping"  # compat(0.1.0-preview): stored as `stopped`, because it does not know this state
-PAUSED: Final = "paused"  # compat(0.1.0): likewise, stored as `running`
+# The API shows these two as states. Each only refines a power state, whose transitions and operations apply.
+SLEEPING: Final = "sleeping"  # `stopped`, with saved memory
+PAUSED: Final = "paused"  # `running`, with a `pause_reason`
 
 
 class RestartPolicy(StrEnum):

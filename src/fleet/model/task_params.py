@@ -14,14 +14,12 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskActions
 from fleet.model.operation_params import DeadlineParams
 from fleet.model.stored_form import ALWAYS, StoredForm, converted
-
-_SKIPS_EVERY_MOVE: Final = 100  # as the minimum gain of an ordinary rebalance
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,16 +67,12 @@ class EvacuationTaskParams(DeadlineParams):
 
 @dataclass(frozen=True, kw_only=True)
 class RebalanceDetails(StoredForm):
-    """Of every task that is stored as a rebalance.
-
-    compat(0.3.0): its reconciler takes a put-back for an ordinary rebalance, as that of 0.2.0 takes a relief. With the
-    default `min_gain`, it skips every move.
-    """
+    """Of every task of the kind `rebalance`. The flags tell its purposes apart."""
 
     relieve: bool = False
     put_back: bool = False
     broken_host: bool = False  # its node has lost the network of these guests
-    min_gain: float = field(default=_SKIPS_EVERY_MOVE, metadata=ALWAYS)
+    min_gain: float = field(default=100, metadata=ALWAYS)  # in percent; 100: no move is made for the balance alone
     plans: int = 1
     reached: Mapping[str, Any] | None = None  # the balance at its end
 
@@ -123,10 +117,6 @@ class ReliefDetails(RebalanceDetails):
 
 @dataclass(frozen=True, kw_only=True)
 class RebalanceParams(DeadlineParams):
-    # compat(0.1.0): its reconciler needs these three, a summary of the fleet, to carry out a rebalance.
-    since: int = field(default=0, metadata=ALWAYS)
-    nodes: str = field(default="", metadata=ALWAYS)
-    totals: str | None = field(default=None, metadata=ALWAYS)
     max_moves: int | None = None  # compat(0.1.0): it stores no limit
     reason: str | None = None  # why a relief has no moves
 
@@ -165,13 +155,6 @@ class MaintenanceParams(StoredForm):
 
     def waived_on(self, node: str) -> Mapping[str, bool]:
         return self.waived.get(node, {}) if self.waived else {}
-
-
-@dataclass(frozen=True, kw_only=True)
-class MoveDetails(StoredForm):
-    """Of every move, but only in the ledger."""
-
-    skipped: bool = False  # compat(0.1.0): it cannot read that state, so such a move is stored as cancelled
 
 
 @dataclass(frozen=True, kw_only=True)

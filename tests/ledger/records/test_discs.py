@@ -28,12 +28,12 @@ def holding(made, image):
     return Plan(discs=(hold,))
 
 
-def test_iso_is_stored_as_a_raw_image(db):
+def test_iso_is_stored_with_its_format(db):
     added = add_iso(db)
 
     assert added.format is ImageFormat.ISO
     assert images.listing(db, 10) == [added] == [images.get(db, "installer")]
-    assert rows(db, "SELECT format FROM images") == [{"format": "raw"}]
+    assert rows(db, "SELECT format FROM images") == [{"format": "iso"}]
 
 
 def test_iso_is_in_use_until_its_instance_is_deleted(db):

@@ -293,10 +293,10 @@ def test_text_of_the_nodes_equals_that_of_the_prometheus_client(db: Database, mo
 def test_instances_are_counted_by_the_state_that_they_show(db: Database) -> None:
     node_id = fleet_setup.node(db, cpus=8)
     for stored in (
-        "state = 'running', sleeping = 1",
+        "state = 'running'",
         "state = 'running', pause_reason = 'io_error'",
-        "state = 'stopped', sleeping = 1, pause_reason = 'io_error'",
-        "state = 'creating', node_id = NULL",
+        "state = 'stopped', sleeping = 1",
+        "state = 'pending', node_id = NULL",
         "state = 'deleted'",
     ):
         instance = fleet_setup.admitted(db, fleet_setup.ask(node_id))

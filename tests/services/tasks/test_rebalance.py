@@ -263,12 +263,13 @@ def test_a_run_repairs_a_create_that_joined_an_instance_on_its_way_out(fleet: Cl
     assert [move["instance"] for move in task["moves"] if move.get("repairs")] == [follower]
 
 
-def test_a_run_that_release_5c5a996_started_finishes_within_its_plan(fleet: Cluster) -> None:
+def test_a_run_whose_limit_is_its_first_plan_finishes_within_that_plan(fleet: Cluster) -> None:
     fleet.fill(n1=[20] * 3)
     planned = rebalance.preview(fleet.context)
     old_details = {name: planned.details[name] for name in ("imbalance_before", "imbalance_after", "min_gain")}
-    old_params = {name: planned.params[name] for name in ("since", "nodes", "totals")}
-    started = steps.start(fleet.context, replace(planned, details=old_details, params=old_params))
+    started = steps.start(
+        fleet.context, replace(planned, details=old_details, params={"max_moves": len(planned.moves)})
+    )
     fleet.api.delete(f"/instances/{planned.moves[0].instance_uuid}")
     fleet.fill(n1=[5] * 6)
 

@@ -24,7 +24,6 @@ TABLES = {
     "scheduler_node_capacity": {"node_id": "seq", "state": "'active'", "scheduling": "'enabled'"},
     "namespaces": {"name": "CONCAT('ns-', seq - 1)"},
     "namespace_keys": {"namespace": f"'{TENANT}'", "name": "CONCAT('key-', seq)"},
-    "read_only_keys": {"namespace": f"'{TENANT}'", "name": "CONCAT('reader-', seq)"},
     "namespace_quotas": {"namespace": "CONCAT('ns-', seq - 1)"},
     "namespace_claims": {"uuid": UUID, "namespace": NAMESPACE, "coverage_state": "'expired'", "folded": "1"},
     "instances": {

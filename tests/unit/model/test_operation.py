@@ -4,25 +4,6 @@ import pytest
 
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import StoredOperation
-from fleet.model.waits import DiskWait, wait_cause
-
-
-@pytest.mark.parametrize(
-    ("waits_for", "error", "expected"),
-    [
-        ("storage", "in other words", DiskWait.STORAGE),
-        ("storage", "waits for the lock on its disk: held", DiskWait.STORAGE),
-        (None, "waits for the lock on its disk: held", DiskWait.LOCK),
-        (None, "waits for its node's storage: pool fast is offline", DiskWait.STORAGE),
-        (None, "waits because the ledger was restored: node n1 has not said", DiskWait.SURVEY),
-        (None, "waits for other migrations from its node", None),
-        (None, None, None),
-    ],
-)
-def test_only_a_row_without_a_cause_is_judged_by_its_text(
-    waits_for: str | None, error: str | None, expected: DiskWait | None
-) -> None:
-    assert wait_cause(waits_for, error) == expected
 
 
 @pytest.mark.parametrize(

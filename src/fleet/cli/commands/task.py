@@ -16,7 +16,6 @@ from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError, WaitFailed
 from fleet.model.timestamps import format_duration
-from fleet.model.waits import wait_cause
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")
@@ -147,7 +146,7 @@ def _summary(task: Mapping[str, Any]) -> str:
 
 def _move_line(move: Mapping[str, Any]) -> str:
     route = f"{move['from']} -> {move['to']}" if move["to"] else move["from"]
-    is_held_up = move["state"] not in {"moving", "done"} or wait_cause(move.get("waits_for"), move["why"])
+    is_held_up = move["state"] not in {"moving", "done"} or move.get("waits_for")
     why = f": {move.get('refusal') or move['why']}" if move["why"] and is_held_up else ""
     if percent := move.get("throttle_percent"):
         why = f": guest throttled by {percent} %; to pause it instead: fleet operation finish {move['operation_id']}"

@@ -11,7 +11,7 @@ from fleet.ledger.claims import resource_limits
 from fleet.ledger.claims.claim_views import NEVER_US
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, from_row
-from fleet.ledger.records.instance_queries.instance_states import ALL_PAUSED, ALL_SLEEPING, IS_PENDING, LIVE, STORED_AS
+from fleet.ledger.records.instance_queries.instance_states import ALL_PAUSED, ALL_SLEEPING, LIVE, POWER_STATES
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 CLAIMS_SHOWN_MAX = 1000
@@ -26,7 +26,6 @@ OPERATIONS = Sql("""
 _IN_STATE = "SELECT '#' AS state, COUNT(*) AS count FROM instances FORCE INDEX (ix_instances_state_created_at)"
 INSTANCES = Sql(f"""
     {each(_IN_STATE + " WHERE state = '#'", sorted(LIVE), " UNION ALL ")}
-    UNION ALL SELECT 'pending', COUNT(*) FROM instances i WHERE {IS_PENDING}
     UNION ALL SELECT 'sleeping', COUNT(*) {ALL_SLEEPING}
     UNION ALL SELECT 'paused', COUNT(*) {ALL_PAUSED}
 """)
@@ -87,6 +86,6 @@ def _claim_figures(conn: Connection, row: Record) -> ClaimFigures:
 
 def _instances_by_state(conn: Connection) -> Mapping[str, int]:
     counts = Counter({row["state"]: int(row["count"]) for row in INSTANCES.all(conn)})
-    for shown, stored in STORED_AS.items():
-        counts[stored] -= counts[shown]
+    for shown, power_state in POWER_STATES.items():
+        counts[power_state] -= counts[shown]
     return {str(state): count for state, count in counts.items() if count}

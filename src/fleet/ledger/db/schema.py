@@ -279,21 +279,8 @@ table(
     column("former_hash", String(255), "", since=7),  # valid until `former_ends_at`
     column("former_created_at", Moment, null=True, since=7),
     column("former_ends_at", Moment, null=True, since=7),
+    column("read_only", Boolean, "0", since=39),
     index("expires_at", since=7),
-)
-
-table(
-    "read_only_keys",  # like `namespace_keys`; compat(0.1.0): it would give them all rights there
-    column("namespace", Name, primary_key=True),
-    column("name", Name, primary_key=True),
-    column("key_hash", String(255)),
-    column("created_at", Moment),
-    column("expires_at", Moment, null=True, index=True),
-    column("selector", String(16), ""),
-    column("former_hash", String(255), ""),
-    column("former_created_at", Moment, null=True),
-    column("former_ends_at", Moment, null=True),
-    since=17,
 )
 
 table(
@@ -378,7 +365,6 @@ table(
     column("created_at", Moment),
     column("removed_at", Moment, null=True),
     column("firmware", String(8), "bios", since=15),
-    column("is_iso", Boolean, "0", since=35),  # its `format` is then raw, which earlier releases can read
     unique_while("live_name", "name", "removed_at IS NULL"),
     since=10,
 )

@@ -23,7 +23,7 @@ NODES = Sql(f"""
 NAMES = Sql("SELECT name FROM nodes WHERE state <> 'deleted'")
 STOPPED = Sql("SELECT uuid FROM instances WHERE state IN ('stopped', 'deleting')")
 NOT_RUNNING = Sql("""
-    SELECT uuid FROM instances WHERE state IN ('creating', 'stopped', 'error', 'lost', 'deleting')
+    SELECT uuid FROM instances WHERE state IN ('pending', 'creating', 'stopped', 'error', 'lost', 'deleting')
         OR (state = 'running' AND (panicked = 1 OR pause_reason IS NOT NULL))
 """)
 EXTERNAL = Sql("""

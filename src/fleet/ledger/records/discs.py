@@ -45,7 +45,7 @@ FORGET_ENDED = Sql(f"""
     DELETE FROM instance_discs WHERE instance_uuid = :instance_uuid AND operation_uuid <> '' AND NOT {_IS_OPEN}
 """)
 INSERTED = Sql("SELECT drive, image_id FROM instance_discs WHERE instance_uuid = :uuid AND operation_uuid = ''")
-LOCK_NAMED = Sql("SELECT id FROM images WHERE live_name = :name AND is_iso = 1 {share}")
+LOCK_NAMED = Sql("SELECT id FROM images WHERE live_name = :name AND format = 'iso' {share}")
 LOCK_NAMES = Sql("SELECT JSON_EXTRACT(request, '$.cdroms') FROM instances WHERE uuid = :uuid {for_update}")
 NAMING = Sql("""
     SELECT uuid, JSON_EXTRACT(request, '$.cdroms') AS cdroms,

@@ -16,7 +16,7 @@ from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, ImageFile, Image
 from fleet.names import qualified
 
 GET = WideSelect(
-    """id, name, format, is_iso, arch, firmware, min_disk_gb, sha256, size_bytes, url,
+    """id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
     initrd_sha256, initrd_size_bytes, initrd_url, created_at, removed_at""",
     "FROM images WHERE live_name = :name",
 )
@@ -25,14 +25,14 @@ EVER_NAMED = Sql("SELECT * FROM images WHERE name = :name ORDER BY removed_at IS
 LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")
 LIST = Sql("SELECT * FROM images WHERE live_name > :after ORDER BY live_name LIMIT :limit")
 INSERT = Sql("""
-    INSERT INTO images (id, name, format, is_iso, arch, firmware, min_disk_gb, sha256, size_bytes, url,
+    INSERT INTO images (id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
         initrd_sha256, initrd_size_bytes, initrd_url, created_at)
-    VALUES (:id, :name, :format, :is_iso, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
+    VALUES (:id, :name, :format, :arch, :firmware, :min_disk_gb, :sha256, :size_bytes, :url,
         :initrd_sha256, :initrd_size_bytes, :initrd_url, {now})
 """)
 SAME_FILES = Sql("""
     SELECT id FROM images WHERE sha256 = :sha256 AND initrd_sha256 = :initrd_sha256 AND firmware = :firmware
-        AND is_iso = :is_iso
+        AND (format = 'iso') = (:format = 'iso')
     ORDER BY removed_at IS NOT NULL
 """)
 # Nobody has removed this image, so its time is older than any file (`removal_times_us`).
@@ -218,18 +218,14 @@ def from_kept(row: Record) -> Image:
     """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
     image = from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
-    if row.get("is_iso"):  # compat(0.4.0): its idempotency keys lack the column
-        image = replace(image, format=ImageFormat.ISO)
+
     # compat(0.1.0): it leaves the column at its default, but arm64 has no BIOS.
     return replace(image, firmware=Firmware.UEFI) if image.arch == ARM64 else image
 
 
 def _columns(image: Image) -> Record:
     initrd = {f"initrd_{name}": value for name, value in asdict(image.initrd or ImageFile("", 0)).items()}
-    is_iso = image.format is ImageFormat.ISO
-    # compat(0.4.0): its API could list no image at all if one had an unknown format.
-    stored_format = ImageFormat.RAW if is_iso else image.format
-    return {**asdict(image), **asdict(image.file), **initrd, "format": stored_format, "is_iso": is_iso}
+    return {**asdict(image), **asdict(image.file), **initrd}
 
 
 def _record(conn: Connection, message: str, image: Image, by: str) -> None:

@@ -15,7 +15,6 @@ from fleet.ledger.networks import addresses
 from fleet.ledger.records import discs
 from fleet.ledger.records.instance_queries import instance_search, watches
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
-from fleet.ledger.records.instance_queries.instance_states import IS_PAUSED, IS_SLEEPING, STATE
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
 from fleet.model import disk_identity, present_hardware
@@ -43,11 +42,9 @@ PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limi
 ROWS_PER_READ = 25  # a stored request can have 1 MiB
 
 ROOT_POOL = f"""COALESCE(REPLACE(JSON_EXTRACT(i.request, '$.pool'), '"', ''), '{DEFAULT_POOL}')"""  # MariaDB quotes it
-_HALTS = f"""CASE WHEN {IS_PAUSED} THEN i.pause_reason END AS pause_reason,
-    (i.state = 'running' AND i.panicked = 1) AS panicked"""
-_COLUMNS = f"""
+_COLUMNS = """
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
-    {STATE} AS state, {IS_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason, {_HALTS}, n.state AS node_state,
+    i.state, i.sleeping, i.wait_deadline_at, i.wait_reason, i.pause_reason, i.panicked, n.state AS node_state,
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
@@ -65,7 +62,7 @@ NAMES_BY_UUID = Sql("SELECT uuid, name FROM instances WHERE uuid IN :uuids")
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
-        {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
+        i.sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, i.pause_reason, i.panicked,
         i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb, i.unconfirmed_disks,
         {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
         i.disk_move IS NOT NULL AS has_disk_move, i.rescue,
@@ -124,7 +121,7 @@ CHANGE = Sql(f"""
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
         error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {{now}}
-    WHERE uuid = :uuid AND CASE WHEN state = 'creating' AND node_id IS NULL THEN 'pending' ELSE state END IN :states
+    WHERE uuid = :uuid AND state IN :states
         [AND node_id = :on_node] [AND updated_at = :as_of_us] [AND revision = :revision]
 """)
 
@@ -156,7 +153,7 @@ class InstanceView:
     wait_deadline_at_us: int | None = None
     wait_reason: str | None = None  # names no node
     sleeping: bool = False  # it is stopped, and its memory is saved
-    pause_reason: str | None = None  # a `PauseReason`: it is stored as running, but its guest is paused
+    pause_reason: str | None = None  # a `PauseReason`: its state is running, but its guest is paused
     panicked: bool = False  # it runs, but its kernel has panicked and has not rebooted since
     node_state: str | None = field(default=None, compare=False)
     revision: int = 0  # grows with each change of its name, request, protection or node, and with a restore
@@ -462,6 +459,9 @@ def set_options(target: Connection | Batch, uuid: str, options: Mapping[str, Any
 def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     illegal = [state for state in wanted.states if wanted.to_state not in {None, state, *LEGAL_INSTANCE[state]}]
     assert not illegal, f"an instance never moves from {illegal} to {wanted.to_state}"
+    assert not wanted.sleeping or wanted.to_state is InstanceState.STOPPED, "only a stopped guest sleeps"
+    is_halted = wanted.pause_reason or wanted.panicked
+    assert not is_halted or wanted.to_state is InstanceState.RUNNING, "only a running guest pauses or panics"
     size: dict[str, Any] = {"cpus": None} if wanted.size is None else wanted.size.as_dict()
     size["next_size"] = None if wanted.next_size is None else to_json(wanted.next_size)
     guest = None if wanted.guest is None else to_json(wanted.guest)

@@ -23,7 +23,7 @@ from fleet.model.errors import Conflict
 from fleet.model.maintenance import IN_WAVE, MaintenanceState
 from fleet.model.node import NodeState
 from fleet.model.task import PARALLEL, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import DrainDetails, RebalanceDetails, WaveMoveDetails
+from fleet.model.task_params import DrainDetails, RebalanceDetails, RebalanceParams, WaveMoveDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.tasks import companion_moves, displaced, drain, restart_plan, steps
@@ -61,7 +61,7 @@ def advance(ctx: Context) -> Task | None:
         kind=TaskKind.REBALANCE,
         moves=tuple(replace(move, position=position) for position, move in enumerate(moves)),
         details=RebalanceDetails(put_back=True).stored(),
-        params=replace(rebalancing.fingerprint(db), max_moves=0).stored(),
+        params=RebalanceParams(max_moves=0).stored(),
         by=TaskKind.MAINTENANCE.value,
     )
     with suppress(Conflict):  # an operator has just started a rebalance

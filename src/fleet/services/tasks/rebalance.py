@@ -44,7 +44,6 @@ def preview(
     """`moved` are the uuids of instances that stay, even if REBALANCE_REST_SECONDS is 0."""
     config = ctx.configuration()
     min_gain = float(config.rebalance_min_gain) if min_gain is None else min_gain
-    fingerprint = rebalancing.fingerprint(ctx.database)  # first, so that a change during planning counts
     resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds).union(moved)
     ctx.views.refresh()
     frame = ctx.views.peek().frame
@@ -71,7 +70,7 @@ def preview(
             min_gain=min_gain,
             left_out=dict(survey.left_out),
         ).stored(),
-        params=replace(fingerprint, max_moves=max_moves).stored(),
+        params=RebalanceParams(max_moves=max_moves).stored(),
         reason="" if moves else _no_move(min_gain),
         by=by,
     )

@@ -15,7 +15,7 @@ from fleet.ledger.nodes import loads
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.model.task import TIMER, UNSTARTED, MoveState, Task, TaskKind
-from fleet.model.task_params import ReliefDetails, Unrelieved
+from fleet.model.task_params import RebalanceParams, ReliefDetails, Unrelieved
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.relief import (
@@ -49,7 +49,6 @@ def preview(
     ctx: Context, *, max_moves: int, rounds: int | None = None, by: str = "", without: Collection[str] = ()
 ) -> Task:
     """`rounds` limits the moves of each node. The nodes in `without` neither give up nor get a guest."""
-    fingerprint = rebalancing.fingerprint(ctx.database)
     ctx.views.refresh()
     frame = ctx.views.peek().frame
     survey = planned_moves.Survey(ctx, frame, _resting(ctx))
@@ -71,7 +70,7 @@ def preview(
         moves=moves,
         expected_seconds=survey.expected_seconds(moves) + pauses * SETTLE_SECONDS,
         details=details.stored(),
-        params=replace(fingerprint, max_moves=0, reason=reason).stored(),  # no moves are left for a further plan
+        params=RebalanceParams(max_moves=0, reason=reason).stored(),  # no moves are left for a further plan
         reason=reason,
         by=by,
     )

@@ -38,7 +38,7 @@ def shown(rig, uuid):
     return instance.shown_state, instance.pause_reason
 
 
-def test_pause_is_shown_once_and_stored_as_earlier_releases_can_read_it(rig, uuid):
+def test_pause_is_shown_once_and_keeps_the_power_state(rig, uuid):
     other = running(rig, "n1")
     watch(rig, uuid)
 

@@ -10,10 +10,9 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
-from fleet.ledger.records.access.key_tables import KEY_TABLES, ORDINARY, READ_ONLY, KeyTable
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.errors import Conflict
@@ -22,13 +21,51 @@ from fleet.model.timestamps import iso
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""
 
+_NAMED = "namespace = :namespace AND name = :name"
+_SELECT = """
+    SELECT name, key_hash, read_only, created_at, expires_at, expires_at <= {now} AS expired,
+        CASE WHEN former_ends_at > {now} THEN former_ends_at END AS former_ends_at
+    FROM namespace_keys
+"""
+PAGE = Sql(f"{_SELECT} WHERE namespace = :namespace AND name > :after ORDER BY name LIMIT :limit")
+GET = Sql(f"{_SELECT} WHERE {_NAMED}")
+LOCK = Sql(f"{_SELECT} WHERE {_NAMED} {{for_update}}")
+_VALID = """
+    SELECT k.*, {now} AS now FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
+    WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {now})
+"""
+CREDENTIALS = FreshSelect(f"{_VALID} AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16")
+WITH_HASH = FreshSelect(f"{_VALID} AND :key_hash IN (k.key_hash, k.former_hash) ORDER BY k.name LIMIT 16")
+LONG_EXPIRED = Sql("""
+    SELECT namespace, name FROM namespace_keys WHERE expires_at < {now} - :age_us ORDER BY expires_at LIMIT :batch
+""")
+# The earlier of two ends, where NULL means never.
+_EXPIRY = """
+    CASE WHEN :lifetime_us IS NULL OR :not_after_us < {now} + :lifetime_us THEN :not_after_us
+    ELSE {now} + :lifetime_us END
+"""
+INSERT = Sql(f"""
+    INSERT INTO namespace_keys (namespace, name, key_hash, read_only, created_at, expires_at)
+    VALUES (:namespace, :name, :key_hash, :read_only, {{now}}, {_EXPIRY})
+""")
+ROTATE = Sql(f"""
+    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
+        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL
+    WHERE {_NAMED}
+""")
+KEEP_FORMER = Sql(f"""
+    UPDATE namespace_keys SET former_hash = :key_hash, former_created_at = :created_at, former_ends_at = :ends_at
+    WHERE {_NAMED}
+""")
+DELETE = Sql(f"DELETE FROM namespace_keys WHERE {_NAMED}")
+DELETE_EXPIRED = Sql(f"DELETE FROM namespace_keys WHERE {_NAMED} AND expires_at <= {{now}} - :age_us")
 REPLACE_KEY = Sql("""
     REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
     VALUES (:namespace, :name, :key_hash, {now}, NULL)
 """)
 OTHER_USABLE_KEYS = Sql("""
     SELECT COUNT(*) FROM namespace_keys
-    WHERE namespace = :namespace AND name <> :name AND (expires_at IS NULL OR expires_at > {now})
+    WHERE namespace = :namespace AND name <> :name AND read_only = 0 AND (expires_at IS NULL OR expires_at > {now})
 """)
 # Tombstones share the `config` table with the secrets, under names that no listing shows.
 _TOMBSTONE: Final = "secret.revoked."
@@ -81,18 +118,9 @@ class Credential(NamedTuple):
         return selector != self.selector if self.former else selector == self.selector
 
 
-class _LockedKey(NamedTuple):
-    table: KeyTable
-    row: Any
-
-
 def listing(db: Database, namespace: str, limit: int, after: str = "") -> list[KeyView]:
-    found = []
     with db.read() as conn:
-        for table in KEY_TABLES:
-            rows = table.page.run(conn, namespace=namespace, limit=limit, after=after)
-            found += [_key_view(table, namespace, row) for row in rows]
-    return sorted(found, key=lambda key: key.name)[:limit]
+        return [_key_view(namespace, row) for row in PAGE.run(conn, namespace=namespace, limit=limit, after=after)]
 
 
 def create_key(
@@ -107,18 +135,16 @@ def create_key(
 ) -> KeyView | None:
     """Store a key, replacing an expired one of that name. Return None if the namespace does not exist."""
     where = {"namespace": namespace, "name": name}
-    own_table = READ_ONLY if read_only else ORDINARY
 
     def work(conn: Connection) -> KeyView | None:
         if not namespaces.TOUCH.run(conn, name=namespace).rowcount:
             return None
-        for table in KEY_TABLES:
-            table.delete_expired.run(conn, where, age_us=0)
-        if _lock_key(conn, where) is not None:
+        DELETE_EXPIRED.run(conn, where, age_us=0)
+        if LOCK.run(conn, where).first() is not None:
             advice = "rotate it for a new secret, or delete it first"
             raise Conflict(f"namespace {namespace} already has a key named {name}; {advice}", state="exists")
-        own_table.insert.run(conn, where | secret._asdict())
-        return _record(conn, own_table, where, "key created", keyed, by)
+        INSERT.run(conn, where | secret._asdict(), read_only=read_only)
+        return _record(conn, where, "key created", keyed, by)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
@@ -141,10 +167,9 @@ def rotate_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        locked = _lock_key(conn, where) if namespaces.TOUCH.run(conn, name=namespace).rowcount else None
-        if locked is None:
+        old = LOCK.run(conn, where).first() if namespaces.TOUCH.run(conn, name=namespace).rowcount else None
+        if old is None:
             return None
-        table, old = locked
         if grace_us and old.former_ends_at is not None:
             detail = (
                 f"the previous secret of key {name} of namespace {namespace} is valid until {iso(old.former_ends_at)}"
@@ -153,12 +178,12 @@ def rotate_key(
         values = secret._asdict()
         if same_lifetime:
             values["lifetime_us"] = None if old.expires_at is None else old.expires_at - old.created_at
-        table.rotate.run(conn, where | values)
+        ROTATE.run(conn, where | values)
         if grace_us and not old.expired:
-            new = table.get.run(conn, where).one()
+            new = GET.run(conn, where).one()
             ends_at = min(end for end in (new.created_at + grace_us, old.expires_at, new.expires_at) if end is not None)
-            table.keep_former.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
-        return _record(conn, table, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
+            KEEP_FORMER.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
+        return _record(conn, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
@@ -186,16 +211,14 @@ def delete_key(
     def work(conn: Connection) -> bool:
         if keep_one:
             namespaces.TOUCH.run(conn, name=namespace)
-        locked = _lock_key(conn, where)
-        if locked is None:
+        row = LOCK.run(conn, where).first()
+        if row is None:
             return False
-        row = locked.row
-        is_usable = not (row.expired or locked.table.read_only)
+        is_usable = not (row.expired or row.read_only)
         if keep_one and is_usable and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
             advice = "create another one first, without --read-only"
             raise Conflict(f"key {name} is the last usable one of namespace {namespace}; {advice}", state="last_key")
-        for table in KEY_TABLES:
-            table.delete.run(conn, where)
+        DELETE.run(conn, where)
         if tombstone:
             INSERT_TOMBSTONE.run(conn, name=_TOMBSTONE + row.key_hash[-32:], key_hash=row.key_hash)
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
@@ -214,36 +237,28 @@ def tombstones(db: Database) -> list[str]:
 def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
     """Remove at most `batch` keys that expired `age_us` ago, oldest first. Return their number."""
     removed = 0
-    for table in KEY_TABLES:
-        for row in table.long_expired.run(conn, binds, batch=binds["batch"] - removed).all():
-            if table.delete_expired.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
-                payload = {"key": row.name}
-                events.record(conn, "namespace", row.namespace, "expired key removed", payload, by="reconciler")
-                removed += 1
+    for row in LONG_EXPIRED.run(conn, binds).all():
+        if DELETE_EXPIRED.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
+            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by="reconciler")
+            removed += 1
     return removed
 
 
 def credentials(db: Database, namespace: str, name: str, *, pattern: str = "") -> list[Credential]:
     """Return the valid secrets of the key `name` and of the keys whose names are LIKE `pattern`."""
     with db.read() as conn:
-        for table in KEY_TABLES:
-            rows = table.credentials.run(conn, namespace=namespace, name=name, pattern=pattern).all()
-            if rows:
-                return [credential for row in rows for credential in _credentials_of(table, row)]
-    return []
+        rows = CREDENTIALS.run(conn, namespace=namespace, name=name, pattern=pattern).all()
+    return [credential for row in rows for credential in _credentials_of(row)]
 
 
 def credential_with_hash(db: Database, namespace: str, key_hash: str) -> Credential | None:
     with db.read() as conn:
-        for table in KEY_TABLES:
-            for row in table.with_hash.run(conn, namespace=namespace, key_hash=key_hash).all():
-                for credential in _credentials_of(table, row):
-                    if credential.key_hash == key_hash:
-                        return credential
-    return None
+        rows = WITH_HASH.run(conn, namespace=namespace, key_hash=key_hash).all()
+    valid = (credential for row in rows for credential in _credentials_of(row))
+    return next((credential for credential in valid if credential.key_hash == key_hash), None)
 
 
-def _credentials_of(table: KeyTable, row: Any) -> list[Credential]:
+def _credentials_of(row: Any) -> list[Credential]:
     current = Credential(
         name=row.name,
         key_hash=row.key_hash,
@@ -252,7 +267,7 @@ def _credentials_of(table: KeyTable, row: Any) -> list[Credential]:
         left_us=None if row.expires_at is None else row.expires_at - row.now,
         selector=row.selector,
         former=False,
-        read_only=table.read_only,
+        read_only=bool(row.read_only),
     )
     if row.former_ends_at is None or row.former_ends_at <= row.now:
         return [current]
@@ -266,39 +281,28 @@ def _credentials_of(table: KeyTable, row: Any) -> list[Credential]:
     return [current, former]
 
 
-def _lock_key(conn: Connection, where: dict[str, str]) -> _LockedKey | None:
-    for table in KEY_TABLES:
-        row = table.lock.run(conn, where).first()
-        if row is not None:
-            return _LockedKey(table, row)
-    return None
-
-
 def _record(
-    conn: Connection, table: KeyTable, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
+    conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
 ) -> KeyView:
     """Write the event and the idempotent answer for a key that was just stored."""
-    key = _key_view(table, where["namespace"], table.get.run(conn, where).one())
+    key = _key_view(where["namespace"], GET.run(conn, where).one())
     seconds = None if key.expires_at_us is None else (key.expires_at_us - key.created_at_us) // 1_000_000
     payload = {"key": key.name, "lifetime_seconds": seconds, **more}
-    answer = asdict(key)
     if key.read_only:
         payload["read_only"] = True
-    else:
-        del answer["read_only"]  # compat(0.1.0): its API may get the retry, and fails on an unknown field
     events.record(conn, "namespace", key.namespace, message, payload, by=by)
-    idempotency.keep(conn, keyed, answer)
+    idempotency.keep(conn, keyed, asdict(key))
     return key
 
 
 def _read_key_back(db: Database, where: dict[str, str], key_hash: str) -> KeyView | None:
-    locked = db.unit(lambda conn: _lock_key(conn, where))
-    if locked is None or locked.row.key_hash != key_hash:
+    row = db.unit(lambda conn: LOCK.run(conn, where).first())
+    if row is None or row.key_hash != key_hash:
         return None
-    return _key_view(locked.table, where["namespace"], locked.row)
+    return _key_view(where["namespace"], row)
 
 
-def _key_view(table: KeyTable, namespace: str, row: Any) -> KeyView:
+def _key_view(namespace: str, row: Any) -> KeyView:
     return KeyView(
         namespace=namespace,
         name=row.name,
@@ -306,5 +310,5 @@ def _key_view(table: KeyTable, namespace: str, row: Any) -> KeyView:
         expires_at_us=row.expires_at,
         expired=bool(row.expired),
         former_ends_at_us=row.former_ends_at,
-        read_only=table.read_only,
+        read_only=bool(row.read_only),
     )

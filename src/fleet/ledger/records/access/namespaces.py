@@ -12,7 +12,6 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access.key_tables import KEY_TABLES
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.errors import Conflict
@@ -29,6 +28,7 @@ DELETE = Sql("""
     AND NOT EXISTS (SELECT 1 FROM instances WHERE instances.namespace = :name AND instances.state <> 'deleted')
     AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.namespace = :name AND s.state = 'ready')
 """)
+DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :name")
 DELETE_QUOTA = Sql("DELETE FROM namespace_quotas WHERE namespace = :name")
 DELETE_SNAPSHOT_POLICY = Sql("DELETE FROM snapshot_policies WHERE scope = :name")
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
@@ -100,8 +100,7 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
     def work(conn: Connection) -> bool:
         nonlocal attempted
         if DELETE.run(conn, name=name).rowcount:
-            for table in KEY_TABLES:
-                table.delete_all.run(conn, namespace=name)
+            DELETE_KEYS.run(conn, name=name)
             DELETE_QUOTA.run(conn, name=name)
             DELETE_SNAPSHOT_POLICY.run(conn, name=name)
             events.record(conn, "namespace", name, "namespace deleted", {}, by=by)

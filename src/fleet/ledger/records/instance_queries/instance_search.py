@@ -20,7 +20,13 @@ from typing import Any, NamedTuple, TypedDict
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, newest_of_states
-from fleet.ledger.records.instance_queries.instance_states import ALL_PAUSED, ALL_SLEEPING, LIVE, SHOWN_STATE, STORED_AS
+from fleet.ledger.records.instance_queries.instance_states import (
+    ALL_PAUSED,
+    ALL_SLEEPING,
+    LIVE,
+    POWER_STATES,
+    SHOWN_STATE,
+)
 from fleet.model.lifecycle import PAUSED, SLEEPING
 
 TAG_FILTERS_MAX = 8
@@ -128,7 +134,7 @@ def positions(db: Database, selection: Record, limit: int) -> list[Position]:
     if selection["node"] is not None:
         return ON_NODE.load(Position, db, **selection, limit=limit)
     state = selection["state"]
-    states = (STORED_AS.get(state, state),) if state else tuple(LIVE)
+    states = (POWER_STATES.get(state, state),) if state else tuple(LIVE)
     source = _IN_CLUSTER if selection["namespace"] is None else _IN_NAMESPACE
     statement = newest_of_states(f"{source} WHERE i.state = '#' {MATCHES} {NEWEST_FIRST}", states)
     return statement.load(Position, db, **selection, limit=limit)

@@ -26,13 +26,13 @@ QUEUED = Sql(f"""
     WHERE instance_uuid IN :instances AND finished_at IS NULL AND created_at >= :since
         AND (uuid = :copy OR kind NOT IN ('reboot', 'sleep'))
 """)
-# A drain without a node is a maintenance, whose moves belong to other drains.
+# The moves of a maintenance belong to the drains of its nodes.
 DUE_TASKS = Sql(f"""
     SELECT id FROM tasks t WHERE state = 'running' AND {_IS_DUE} AND EXISTS (
         SELECT 1 FROM task_moves m WHERE m.task_id = t.id AND (m.operation_id IN :operations
             OR (m.instance_uuid IN :instances AND m.state IN ('planned', 'waiting') AND t.created_at >= :since)))
     UNION
-    SELECT id FROM tasks t WHERE state = 'running' AND kind = 'drain' AND node = '' AND {_IS_DUE} AND EXISTS (
+    SELECT id FROM tasks t WHERE state = 'running' AND kind = 'maintenance' AND {_IS_DUE} AND EXISTS (
         SELECT 1 FROM task_moves m JOIN maintenance_nodes member ON member.drain_id = m.task_id
         WHERE member.task_id = t.id AND m.operation_id IN :operations)
 """)

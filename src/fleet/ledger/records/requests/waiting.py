@@ -12,7 +12,6 @@ from fleet.ledger.networks import addresses
 from fleet.ledger.records import discs, events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
-from fleet.ledger.records.instance_queries.instance_states import IS_PENDING
 from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, NewInstance
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.task_state import tasks
@@ -23,25 +22,25 @@ RETRY_AFTER_SECONDS = 15
 
 # An expired instance holds no capacity either, so nothing else would limit the number of such rows.
 COUNT = Sql("""
-    SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state IN ('creating', 'error') AND node_id IS NULL
+    SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state IN ('pending', 'error') AND node_id IS NULL
 """)
-LAST_PLACE = Sql(f"SELECT COALESCE(MAX(created_at), 0) FROM instances i WHERE {IS_PENDING} AND uuid <> :uuid")
+LAST_PLACE = Sql("SELECT COALESCE(MAX(created_at), 0) FROM instances WHERE state = 'pending' AND uuid <> :uuid")
 # `created_at` is the place in the queue, which must be the last even if the clock has stepped back.
 BEGIN = Sql("""
-    UPDATE instances SET state = 'creating', placement_attempts = 0, wait_reason = :reason,
+    UPDATE instances SET state = 'pending', placement_attempts = 0, wait_reason = :reason,
         wait_deadline_at = created_at + :seconds * 1000000, created_at = {greatest}(created_at, :last_place_us + 1)
     WHERE uuid = :uuid
 """)
 LOCK = Sql("SELECT 1 FROM instances WHERE uuid = :uuid {for_update}")
-_QUEUE = f"SELECT uuid, wait_reason AS reason, revision FROM instances i WHERE {IS_PENDING}"
+_QUEUE = "SELECT uuid, wait_reason AS reason, revision FROM instances WHERE state = 'pending'"
 QUEUE = Sql(f"{_QUEUE} ORDER BY created_at, uuid")
 OVERDUE = Sql(f"{_QUEUE} AND wait_deadline_at <= {{now}} ORDER BY wait_deadline_at LIMIT :limit")
 SET_REASON = Sql("UPDATE instances SET wait_reason = :reason WHERE uuid IN :uuids")
-LAST_CHANGES = Sql(f"""
+LAST_CHANGES = Sql("""
     SELECT MAX(created_at) AS queue, MAX(revision) AS updates,
         (SELECT MAX(updated_at) FROM scheduler_node_capacity) AS capacity, (SELECT MAX(updated_at) FROM nodes) AS nodes,
         (SELECT MAX(updated_at) FROM cluster_capacity) AS cluster
-    FROM instances i WHERE {IS_PENDING}
+    FROM instances WHERE state = 'pending'
 """)
 
 

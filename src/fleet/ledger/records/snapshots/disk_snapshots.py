@@ -114,7 +114,7 @@ READERS = Sql("""
     WHERE o.state IN ('pending', 'running') AND o.kind IN ('restore', 'evacuate', 'revive')
         AND INSTR(o.params, :uuid) > 0
     UNION SELECT name FROM instances
-    WHERE namespace = :namespace AND (state = 'creating' OR (state = 'lost' AND lost_from = 'creating'))
+    WHERE namespace = :namespace AND (state IN ('pending', 'creating') OR (state = 'lost' AND lost_from = 'creating'))
         AND INSTR(JSON_EXTRACT(request, '$.snapshot'), :uuid) > 0
 """)
 # The rotation deletes by `created_at`, so a new snapshot must come last even if the clock has stepped back.

@@ -1,12 +1,11 @@
 """Reads for planned moves: where all instances are, which ones rest, and whether the fleet has changed since."""
 
-import hashlib
 from collections.abc import Sequence
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import NOW, Sql
+from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.model.task_params import RebalanceDetails, RebalanceParams
+from fleet.model.task_params import RebalanceDetails
 
 BUSY = Sql("""
     SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running') AND kind <> 'clean'
@@ -36,12 +35,7 @@ DEPARTURES = Sql("""
     GROUP BY node_id
 """)
 CHARGED_ON = Sql("SELECT c.instance_uuid FROM charges c JOIN nodes n ON n.id = c.node_id WHERE n.name IN :nodes")
-MAINTENANCE = Sql("SELECT 1 FROM tasks WHERE kind = 'drain' AND node = '' AND active = 1")
-NODES = Sql("""
-    SELECT JSON_ARRAY(n.id, COALESCE(c.state, n.state), COALESCE(c.scheduling, n.scheduling), n.labels)
-    FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted' ORDER BY n.id
-""")
-TOTALS = Sql("SELECT JSON_ARRAY(COUNT(*), SUM(cpus), SUM(memory_mb), SUM(disk_gb)) FROM charges WHERE role = 'primary'")
+MAINTENANCE = Sql("SELECT 1 FROM tasks WHERE kind = 'maintenance' AND node = '' AND active = 1")
 ARRIVAL = Sql("""
     SELECT c.instance_uuid, n.name FROM charges c JOIN nodes n ON n.id = c.node_id
     WHERE c.placed_at > :since AND n.name IN :nodes AND c.instance_uuid <> :task
@@ -87,13 +81,6 @@ def charged_on(db: Database, nodes: Sequence[str]) -> set[str]:
 def is_paused(db: Database) -> bool:
     """Whether a maintenance runs, or one of its nodes has yet to return. No automatic rebalance starts then."""
     return MAINTENANCE.first(db) is not None or bool(maintenance_nodes.in_maintenance(db))
-
-
-def fingerprint(db: Database) -> RebalanceParams:
-    """compat(0.1.0): its reconciler needs this summary of the fleet to carry out a rebalance."""
-    since = NOW.scalar(db)
-    nodes = "".join(NODES.scalars(db))
-    return RebalanceParams(since=since, nodes=hashlib.sha256(nodes.encode()).hexdigest(), totals=TOTALS.scalar(db))
 
 
 def arrival(db: Database, task_id: str, since: int, nodes: Sequence[str]) -> str:

@@ -21,8 +21,7 @@ from fleet.model.errors import Conflict
 from fleet.model.progress import ProgressReport
 from fleet.model.stored_form import StoredForm
 from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import EvacuationDetails, MakeRoomParams, MoveDetails
-from fleet.model.waits import wait_cause
+from fleet.model.task_params import EvacuationDetails, MakeRoomParams
 
 TEXT_MAX = 2000
 RUNNING_READ_MAX = 1000
@@ -34,7 +33,6 @@ _SELECT = "SELECT t.*, t.started_by AS `by`, {now} AS read_at FROM tasks t"
 GET = Sql(f"{_SELECT} WHERE id = :id")
 LIST = Sql(f"""
     {_SELECT} WHERE 1 = 1 [AND state = :state] [AND kind = :kind] [AND node = :node]
-        [AND (node = '') = :is_maintenance]
         [AND (created_at < :at OR (created_at = :at AND id < :id))]
     ORDER BY created_at DESC, id DESC LIMIT :limit
 """)
@@ -128,7 +126,7 @@ def insert(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     may_be_on = task.is_blocked_only or task.is_of_broken_host
     if task.kind is TaskKind.EVACUATE and not may_be_on:
         surveys.mark_fenced(conn, task.node)
-    columns = {"kind": _stored_kind(task.kind), "details": to_json(task.details), "params": to_json(task.params)}
+    columns = {"details": to_json(task.details), "params": to_json(task.params)}
     try:
         INSERT.run(conn, vars(task), **columns, by=task.by[: events.BY_CHARACTERS], deadline_seconds=deadline_seconds)
     except IntegrityError:
@@ -230,7 +228,7 @@ def all_running(source: Source, kind: TaskKind | None = None) -> list[Task]:
 
 
 def activity(db: Database) -> list[TaskActivity]:
-    return [from_row(TaskActivity, row, kind=_kind_of(row)) for row in ACTIVITY.all(db)]
+    return ACTIVITY.load(TaskActivity, db)
 
 
 def recent_evacuations(db: Database, seconds: int) -> list[TaskTimes]:
@@ -253,20 +251,7 @@ def listing(
 ) -> list[Task]:
     """Return tasks, newest first. `before` is the `(created_at, id)` of the last one seen."""
     at, task_id = before or (None, None)
-    stored_kind = kind and _stored_kind(kind)
-    is_maintenance = (kind is TaskKind.MAINTENANCE) if stored_kind is TaskKind.DRAIN else None
-    filters = {"state": state, "kind": stored_kind, "node": node, "is_maintenance": is_maintenance}
-    return _load(source, LIST, **filters, at=at, id=task_id, limit=limit)
-
-
-def _stored_kind(kind: TaskKind) -> TaskKind:
-    """compat(0.2.0): it cannot read the kind `maintenance`, so such a task is stored as a drain without a node."""
-    return TaskKind.DRAIN if kind is TaskKind.MAINTENANCE else kind
-
-
-def _kind_of(row: Record) -> TaskKind:
-    kind = TaskKind(row["kind"])
-    return TaskKind.MAINTENANCE if kind is TaskKind.DRAIN and not row["node"] else kind
+    return _load(source, LIST, state=state, kind=kind, node=node, at=at, id=task_id, limit=limit)
 
 
 def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
@@ -274,31 +259,22 @@ def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
     moves = defaultdict(list)
     for row in MOVES.all(source, ids=[row["id"] for row in rows]) if rows else ():
         moves[row["task_id"]].append(_move(row))
-    return [from_row(Task, row, kind=_kind_of(row), moves=tuple(moves[row["id"]])) for row in rows]
+    return [from_row(Task, row, moves=tuple(moves[row["id"]])) for row in rows]
 
 
 def _move(row: Record) -> Move:
-    waits_for = wait_cause(row["waits_for"], row["error"])
     if row["finished_at"] is None:
-        disk_wait = row["error"] if waits_for else None
+        disk_wait = row["error"] if row["waits_for"] else None
         throttle_percent = ProgressReport.parse(row["progress"]).throttle_percent if row["progress"] else 0
-        move = from_row(Move, row, waits_for=waits_for, disk_wait=disk_wait or "", throttle_percent=throttle_percent)
-        details = MoveDetails.of(move.details)
-        if not details.skipped:
-            return move
-        return replace(move, state=MoveState.SKIPPED, details=replace(details, skipped=False).stored())
+        return from_row(Move, row, disk_wait=disk_wait or "", throttle_percent=throttle_percent)
     state = MoveState(row["outcome"])
     why = row["why"] if state is MoveState.DONE else row["error"] or str(state)
-    return from_row(Move, row, state=state, why=why, waits_for=waits_for)
+    return from_row(Move, row, state=state, why=why)
 
 
 def _save(batch: Batch, task: Task, moves: Sequence[Move]) -> None:
     for move in moves:
-        stored = move
-        if move.state is MoveState.SKIPPED:
-            details = replace(MoveDetails.of(move.details), skipped=True)
-            stored = replace(move, state=MoveState.CANCELLED, details=details.stored())
-        SAVE_MOVE.into(batch, vars(stored), task_id=task.id, why=move.why[:TEXT_MAX], details=to_json(stored.details))
+        SAVE_MOVE.into(batch, vars(move), task_id=task.id, why=move.why[:TEXT_MAX], details=to_json(move.details))
 
 
 def _record(conn: Connection, task: Task, message: str, level: str, by: str, **payload: Any) -> None:

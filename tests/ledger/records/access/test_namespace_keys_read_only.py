@@ -1,4 +1,4 @@
-"""Read-only keys have a table of their own, but share their names and their life cycle with the other keys."""
+"""Read-only keys share their names and their life cycle with the other keys."""
 
 import pytest
 
@@ -30,13 +30,13 @@ def test_both_kinds_are_paged_together(db: Database) -> None:
     assert listed(db, 3, "b") == [("c", True), ("d", False)]
 
 
-@pytest.mark.parametrize(("read_only", "table"), [(True, "read_only_keys"), (False, "namespace_keys")])
-def test_name_is_taken_for_the_other_kind_until_the_key_expires(db: Database, read_only: bool, table: str) -> None:
+@pytest.mark.parametrize("read_only", [True, False])
+def test_name_is_taken_for_the_other_kind_until_the_key_expires(db: Database, read_only: bool) -> None:
     make(db, "k", read_only=read_only)
 
     with pytest.raises(Conflict, match="already has a key named k"):
         make(db, "k", read_only=not read_only)
-    execute(db, f"UPDATE {table} SET expires_at = 1")
+    execute(db, "UPDATE namespace_keys SET expires_at = 1")
     make(db, "k", read_only=not read_only)
 
     assert listed(db) == [("k", not read_only)]
@@ -48,28 +48,25 @@ def test_read_only_key_is_not_the_last_one(db: Database) -> None:
 
     with pytest.raises(Conflict, match="key writer is the last usable one"):
         namespace_keys.delete_key(db, "tenant", "writer", keep_one=True)
-    execute(db, "UPDATE namespace_keys SET expires_at = 1")
+    execute(db, "UPDATE namespace_keys SET expires_at = 1 WHERE name = 'writer'")
 
     assert namespace_keys.delete_key(db, "tenant", "reader", keep_one=True)
 
 
-def test_name_that_an_earlier_release_has_reused_is_revoked_whole(db: Database) -> None:
+def test_rotation_gives_neither_secret_more_rights(db: Database) -> None:
     make(db, "k", read_only=True)
-    namespace_keys.replace_key(db, "tenant", "k", "ordinary")
 
-    assert [
-        (credential.key_hash, credential.read_only) for credential in namespace_keys.credentials(db, "tenant", "k")
-    ] == [("ordinary", False)]
-    assert namespace_keys.delete_key(db, "tenant", "k")
-    assert namespace_keys.credentials(db, "tenant", "k") == []
+    namespace_keys.rotate_key(db, "tenant", "k", KeySecret("new"), grace_us=60_000_000, same_lifetime=False)
+
+    assert [credential.read_only for credential in namespace_keys.credentials(db, "tenant", "k")] == [True, True]
 
 
 def test_read_only_keys_are_removed_after_their_expiry_and_with_their_namespace(db: Database) -> None:
     for name in ("expired", "valid"):
         make(db, name, read_only=True)
-    execute(db, "UPDATE read_only_keys SET expires_at = 1 WHERE name = 'expired'")
+    execute(db, "UPDATE namespace_keys SET expires_at = 1 WHERE name = 'expired'")
 
     assert db.unit(lambda conn: namespace_keys.forget_expired_keys(conn, {"age_us": 0, "batch": 10})) == 1
     assert listed(db) == [("valid", True)]
     assert namespaces.delete(db, "tenant")
-    assert rows(db, "SELECT name FROM read_only_keys") == []
+    assert rows(db, "SELECT name FROM namespace_keys") == []
