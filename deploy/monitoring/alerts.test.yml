@@ -3,18 +3,6 @@ rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: a node under pressure
-    interval: 1m
-    input_series:
-      - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '1x10'}
-      - {series: 'node_under_pressure{node="n1", cause="memory"}', values: '0x10'}
-    promql_expr_test:
-      - {expr: 'ALERTS{alertstate="firing", node="n1"}', eval_time: 1m, exp_samples: []}
-      - expr: 'count by (alertname, cause) (ALERTS{alertstate="firing", node="n1"})'
-        eval_time: 5m
-        exp_samples:
-          - {labels: '{alertname="FleetNodeUnderPressure", cause="cpu"}', value: 1}
-
   - name: an OOM kill, and later a reboot
     interval: 1m
     input_series:
@@ -53,11 +41,6 @@ tests:
         values: '0+60x120'
       - {series: 'scheduler_authentication_limit_hits_total', values: '4x120'}
       - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0 1 1 1 0x116'}
-      - {series: 'fleet_backup_age_seconds', values: '86400+60x120'}
-      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '250 100 100 250x117'}
-      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
-      - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
-      - {series: 'scheduler_duplicate_addresses{instance="a"}', values: '0 1 1 1 0x116'}
       - series: 'scheduler_capacity_last_success_age_seconds{instance="a"}'
         values: '60 120 180 240 300 0 60 120 180 240 300 0 60x100'
       - {series: 'scheduler_capacity_pass_failures_total', values: '7x120'}
@@ -69,36 +52,20 @@ tests:
       - {series: 'scheduler_capacity_demand_waivers_total', values: '0+1x120'}
       - {series: 'scheduler_placements_total', values: '0+60x120'}
       - {series: 'scheduler_create_failures_total', values: '7x120'}
-      - {series: 'node_resource_health{node="n1"}', values: '1x120'}
-      - {series: 'node_state{node="n1", state="missing"}', values: '0x120'}
-      - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
-      - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
-      - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
       - {series: 'scheduler_instances{state="lost"}', values: '0x120'}
-      - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
-      - {series: 'node_network_broken{node="n1"}', values: '0x120'}
-      - {series: 'node_undeletable_leftovers{node="n1"}', values: '_ 1 1 1 stale'}
-      - {series: 'scheduler_nodes_in_question{instance="a"}', values: '0 9 1 0x117'}
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
       - {series: 'node_in_maintenance{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
       - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '0x120'}
-      - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
-      - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
-      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="db-1"}', values: '7776000x120'}
-      - {series: 'fleet_authority_expiry_timestamp_seconds', values: '7776000x120'}
-      - {series: 'node_token_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_galera_member_serving{server="g-1"}', values: '1x15 0x3 1x100'}
       - {series: 'fleet_galera_member_stalling{server="g-1"}', values: '0x19 1 0x99'}
       - {series: 'fleet_galera_writes_paused{server="g-1"}', values: '0x19 1 0x99'}
-      - {series: 'fleet_galera_clock_skew_seconds{server="g-1"}', values: '0.2x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="instances"}', values: '42x120'}
       - series: 'scheduler_capacity_node_limit{node="n1", dimension="instances"}'
         values: '+Inf +Inf +Inf +Inf +Inf +Inf +Inf +Inf +Inf +Inf +Inf +Inf'
-      - {series: 'scheduler_operations_overdue_seconds{kind="create"}', values: '3x120'}
       - {series: 'scheduler_operations_oldest_pending_age_seconds{kind="create"}', values: '30x120'}
       - {series: 'scheduler_capacity_cluster_claimed{dimension="cpus"}', values: '40x120'}
       - {series: 'scheduler_capacity_cluster_unclaimed_used{dimension="cpus"}', values: '49x120'}
@@ -129,18 +96,6 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="FleetApiDown", instance="a"}', value: 1}
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
-
-  - name: a domain differs from the ledger until it is repaired
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
-      - {series: 'node_domain_differences{node="n1"}', values: '0x5 1x10 0x30'}
-    promql_expr_test:
-      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
-        eval_time: 10m
-        exp_samples:
-          - {labels: '{alertname="FleetDomainsDiffer", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: []}
 
   - name: nothing is scraped
@@ -199,7 +154,7 @@ tests:
           - {labels: '{alertname="FleetReplicaDetached", server="db-2"}', value: 1}
           - {labels: '{alertname="FleetReplicaDetached", server="db-3"}', value: 1}
 
-  - name: one Galera member is lost, one stalls, and one has a wrong clock
+  - name: one Galera member is lost, and one stalls
     interval: 1m
     input_series:
       - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
@@ -207,14 +162,12 @@ tests:
       - {series: 'fleet_galera_member_serving{server="g-1"}', values: '1x4 0x24 1x15'}
       - {series: 'fleet_galera_member_stalling{server="g-2"}', values: '0x4 1x24 0x15'}
       - {series: 'fleet_galera_writes_paused{server="g-3"}', values: '0x4 1x24 0x15'}
-      - {series: 'fleet_galera_clock_skew_seconds{server="g-3"}', values: '0x4 3x24 0x15'}
     promql_expr_test:
       - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
         eval_time: 25m
         exp_samples:
           - {labels: '{alertname="FleetGaleraMemberLost", server="g-1"}', value: 1}
           - {labels: '{alertname="FleetGaleraStalled", server="g-2"}', value: 1}
-          - {labels: '{alertname="FleetGaleraClockSkew", server="g-3"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
 
   - name: a Galera member that fleet cannot ask stalls
@@ -382,20 +335,15 @@ tests:
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
 
-  - name: a node is in error, another missing, a third silent for 15 minutes, a fourth holds more than its limit
+  - name: a node is silent for 15 minutes, another holds more than its limit, a third has no KVM
     interval: 1m
     input_series:
       - {series: 'up{job="fleet", instance="a"}', values: '1x60'}
-      - {series: 'node_resource_health{node="n1"}', values: '1x10 0x50'}
-      - {series: 'node_state{node="n2", state="missing"}', values: '0x10 1x50'}
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
       # A node in maintenance may be down.
       - {series: 'node_in_maintenance{node="patched"}', values: '1x60'}
-      - {series: 'node_state{node="patched", state="missing"}', values: '1x60'}
       - {series: 'node_sample_age_seconds{node="patched"}', values: '0+60x60'}
-      - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
-      - {series: 'node_network_broken{node="n8"}', values: '_x11 1x49'}
       # An offline pool has the limit 0, which must not raise a second alert.
       - {series: 'node_storage_pool_offline{node="n7", pool="bulk"}', values: '0x8 1x52'}
       - {series: 'scheduler_capacity_node_used{node="n7", dimension="pool/bulk"}', values: '10x60'}
@@ -408,53 +356,9 @@ tests:
       - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
         eval_time: 20m
         exp_samples:
-          - {labels: '{alertname="FleetNodeInError", node="n1"}', value: 1}
-          - {labels: '{alertname="FleetNodeMissing", node="n2"}', value: 1}
           - {labels: '{alertname="FleetSampleOld", node="n3"}', value: 1}
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
           - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
-          - {labels: '{alertname="FleetStorageOffline", node="n6"}', value: 1}
-          - {labels: '{alertname="FleetStoragePoolOffline", node="n7"}', value: 1}
-          - {labels: '{alertname="FleetNetworkBroken", node="n8"}', value: 1}
-
-  - name: certificates near their expiry, and are renewed
-    interval: 1m
-    # The clock starts at 0. The first has 30 days left at minute 10, and the second has 2 days left.
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x60'}
-      - series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}'
-        values: '2592600x39 63072000x20'
-      - series: 'node_certificate_expiry_timestamp_seconds{instance="a", node="n1"}'
-        values: '172800x39 63072000x20'
-      - {series: 'node_certificate_expiry_timestamp_seconds{instance="a", node="n2"}', values: '63072000x60'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing", instance="a"})', eval_time: 24m, exp_samples: []}
-      - expr: 'count by (alertname, instance, node) (ALERTS{alertstate="firing"})'
-        eval_time: 30m
-        exp_samples:
-          - {labels: '{alertname="FleetCertificateExpiring", instance="a"}', value: 1}
-          - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
-          - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 42m, exp_samples: []}
-
-  - name: a token, an authority and certificates that no node reports near their expiry
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
-      - {series: 'node_token_expiry_timestamp_seconds{node="n1"}', values: '2000000x29 63072000x15'}
-      - {series: 'fleet_authority_expiry_timestamp_seconds', values: '2000000x29 63072000x15'}
-      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="db-1"}', values: '2000000x29 63072000x15'}
-      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="n1"}', values: '2000000x29 63072000x15'}
-      - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '63072000x45'}
-    promql_expr_test:
-      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
-        eval_time: 25m
-        exp_samples:
-          - {labels: '{alertname="FleetNodeTokenExpiring", node="n1"}', value: 1}
-          - {labels: '{alertname="FleetAuthorityExpiring"}', value: 1}
-          - {labels: '{alertname="FleetCertificateExpiring", node="db-1"}', value: 1}
-          - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
 
   - name: an evacuation leaves an instance lost
     interval: 1m
@@ -466,18 +370,6 @@ tests:
         eval_time: 4m
         exp_samples:
           - {labels: '{alertname="FleetInstancesLost"}', value: 1}
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 6m, exp_samples: []}
-
-  - name: a fencing fails, and the node is evacuated by hand
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x10'}
-      - {series: 'node_fencing_failed{node="n1"}', values: '0 0 1 1 1 0x5'}
-    promql_expr_test:
-      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
-        eval_time: 3m
-        exp_samples:
-          - {labels: '{alertname="FleetFencingFailed", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 6m, exp_samples: []}
 
   - name: no node at all sends samples
@@ -497,20 +389,14 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_operations_overdue_seconds{kind="delete"}', values: '0+60x120'}
       - {series: 'scheduler_operations_oldest_pending_age_seconds{kind="delete"}', values: '0+60x120'}
       - {series: 'scheduler_operations_oldest_pending_age_seconds{kind="create"}', values: '20x120'}
       - {series: 'scheduler_create_failures_total', values: '0x60 2x20 6x40'}
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 8m, exp_samples: []}
       - expr: 'count by (alertname, kind) (ALERTS{alertstate="firing"})'
-        eval_time: 30m
-        exp_samples:
-          - {labels: '{alertname="FleetOperationsOverdue", kind="delete"}', value: 1}
-      - expr: 'count by (alertname, kind) (ALERTS{alertstate="firing"})'
         eval_time: 85m
         exp_samples:
-          - {labels: '{alertname="FleetOperationsOverdue", kind="delete"}', value: 1}
           - {labels: '{alertname="FleetOperationOld", kind="delete"}', value: 1}
           - {labels: '{alertname="FleetCreatesFailing"}', value: 1}
 
@@ -536,96 +422,6 @@ tests:
           - {labels: '{alertname="FleetNearlyFull", dimension="cpus"}', value: 1}
           - {labels: '{alertname="FleetCreatesRefused", code="out_of_capacity"}', value: 1}
 
-  - name: a rule stays broken
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_broken_constraints{instance="a"}', values: '2x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetRulesBroken"}', value: 1}
-
-  - name: two instances have one address
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_duplicate_addresses{instance="a"}', values: '1x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetDuplicateAddress"}', value: 1}
-
-  - name: a node does not answer after a restore, and a shared pool has a leftover that cannot be deleted
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_nodes_in_question{instance="a"}', values: '1x120'}
-      - {series: 'node_undeletable_leftovers{node="n1"}', values: '1x120'}
-      - {series: 'node_undeletable_leftovers{node="n2"}', values: '1x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetNodesInQuestion"}', value: 1}
-          - {labels: '{alertname="FleetUndeletableLeftovers"}', value: 1}
-
-  - name: scheduled snapshots stay away
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '2x120'}
-      - {series: 'scheduler_snapshots_overdue{namespace="b"}', values: '0x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
-      - expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetSnapshotsOverdue", namespace="a"}', value: 1}
-
-  - name: the snapshot store fills
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '240x120'}
-      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
-
-  - name: other files leave no room for a first snapshot
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '0x120'}
-      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '0x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples:
-          - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
-
-  - name: the last backup becomes two days old
-    interval: 1m
-    input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
-      - {series: 'fleet_backup_age_seconds', values: '171000+60x120'}
-    promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: []}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 50m
-        exp_samples:
-          - {labels: '{alertname="FleetBackupOverdue"}', value: 1}
-
   - name: a claim is used beyond its limit, another ends tomorrow
     interval: 1m
     input_series:
@@ -648,25 +444,152 @@ tests:
           - {labels: '{alertname="FleetClaimExceeded", namespace="a"}', value: 1}
           - {labels: '{alertname="FleetClaimEnds", namespace="b"}', value: 1}
 
-  - name: one guest stays halted and another recovers; a maintenance stalls, and then ends without a node
+  - name: each condition that has an alert of its own fires that alert, until the condition ends
     interval: 1m
     input_series:
-      - {series: 'up{job="fleet", instance="a"}', values: '1x20'}
-      - {series: 'scheduler_guests_halted{namespace="a"}', values: '1x9 stale'}
-      - {series: 'scheduler_guests_halted{namespace="b"}', values: '_x4 1x3 stale'}
-      - {series: 'scheduler_maintenance_trouble{cause="stalled"}', values: '1x9 stale'}
-      - {series: 'scheduler_maintenance_trouble{cause="no_node_finished"}', values: '_x10 1x10'}
+      - {series: 'up{job="fleet", instance="a"}', values: '1x30'}
+      - {series: 'node_under_pressure{node="n4", cause="cpu"}', values: '1x30'}
+      - {series: 'node_under_pressure{node="n4", cause="memory"}', values: '0x30'}
+      - {series: 'scheduler_guests_halted{namespace="a"}', values: '1x30'}
+      - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0x30'}
+      - {series: 'scheduler_snapshots_overdue{namespace="b"}', values: '1x30'}
+      - {series: 'scheduler_maintenance_trouble{cause="stalled"}', values: '1x16 stale'}
+      - {series: 'scheduler_maintenance_trouble{cause="no_node_finished"}', values: '_x17 1x13'}
+      - series: >-
+          fleet_condition{id="credential_expiring:api_certificate:c1", kind="credential_expiring", object="c1",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="credential_expiring:certificate:n1", kind="credential_expiring", object="n1",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="credential_expiring:authority", kind="credential_expiring",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="credential_expiring:node_token:n2", kind="credential_expiring", object="n2",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="galera_clock_skew:g-3", kind="galera_clock_skew", object="g-3",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="node_in_error:n3", kind="node_in_error", object="n3",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="node_under_pressure:n4", kind="node_under_pressure", object="n4",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="pool_offline:default:n5", kind="pool_offline", object="default",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="pool_offline:bulk:n6", kind="pool_offline", object="bulk",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="pool_offline:rbd@ceph", kind="pool_offline", object="rbd",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="network_broken:n7", kind="network_broken", object="n7",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="node_missing:n8", kind="node_missing", object="n8",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="node_missing:_more", kind="node_missing",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="fencing_failed:n8", kind="fencing_failed", object="n8",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="domains_differ:n9", kind="domains_differ", object="n9",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="node_in_question:n9", kind="node_in_question", object="n9",
+          severity="critical", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="operations_overdue:n9", kind="operations_overdue", object="n9",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="guest_halted:1", kind="guest_halted", object="1",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="maintenance_stuck", kind="maintenance_stuck",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="rules_broken", kind="rules_broken",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="duplicate_address:lan:10.0.0.5", kind="duplicate_address",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="leftover_undeletable:bulk", kind="leftover_undeletable", object="bulk",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="snapshot_overdue:2", kind="snapshot_overdue", object="2",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="snapshot_store_filling", kind="snapshot_store_filling",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
+      - series: >-
+          fleet_condition{id="backup_overdue", kind="backup_overdue",
+          severity="warning", has_alert="true", is_quiet="false"}
+        values: '1x20 stale'
     promql_expr_test:
-      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: []}
-      - expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing"})'
-        eval_time: 7m
+      - expr: 'count by (alertname, node, server, pool, namespace, cause) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
         exp_samples:
+          - {labels: '{alertname="FleetCertificateExpiring", node="c1"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
+          - {labels: '{alertname="FleetAuthorityExpiring"}', value: 1}
+          - {labels: '{alertname="FleetNodeTokenExpiring", node="n2"}', value: 1}
+          - {labels: '{alertname="FleetGaleraClockSkew", server="g-3"}', value: 1}
+          - {labels: '{alertname="FleetNodeInError", node="n3"}', value: 1}
+          - {labels: '{alertname="FleetNodeUnderPressure", node="n4", cause="cpu"}', value: 1}
+          - {labels: '{alertname="FleetStorageOffline", node="n5"}', value: 1}
+          - {labels: '{alertname="FleetStoragePoolOffline", node="n6", pool="bulk"}', value: 1}
+          - {labels: '{alertname="FleetStoragePoolOffline", pool="rbd"}', value: 1}
+          - {labels: '{alertname="FleetNetworkBroken", node="n7"}', value: 1}
+          - {labels: '{alertname="FleetNodeMissing", node="n8"}', value: 1}
+          - {labels: '{alertname="FleetNodeMissing"}', value: 1}
+          - {labels: '{alertname="FleetFencingFailed", node="n8"}', value: 1}
+          - {labels: '{alertname="FleetDomainsDiffer", node="n9"}', value: 1}
+          - {labels: '{alertname="FleetNodesInQuestion"}', value: 1}
+          - {labels: '{alertname="FleetOperationsOverdue", node="n9"}', value: 1}
           - {labels: '{alertname="FleetGuestsHalted", namespace="a"}', value: 1}
           - {labels: '{alertname="FleetMaintenanceStalled"}', value: 1}
-      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 15m
+          - {labels: '{alertname="FleetRulesBroken"}', value: 1}
+          - {labels: '{alertname="FleetDuplicateAddress"}', value: 1}
+          - {labels: '{alertname="FleetUndeletableLeftovers"}', value: 1}
+          - {labels: '{alertname="FleetSnapshotsOverdue", namespace="b"}', value: 1}
+          - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
+          - {labels: '{alertname="FleetBackupOverdue"}', value: 1}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", alertname=~"FleetMaintenance.*"})'
+        eval_time: 20m
         exp_samples:
           - {labels: '{alertname="FleetMaintenanceFinishedNoNode"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 22m, exp_samples: []}
 
   - name: of the conditions, only those fire that have no other alert, matter, and are not quiet
     interval: 1m
@@ -689,8 +612,8 @@ tests:
           severity="warning", has_alert="false", is_quiet="true"}
         values: '1x20'
       - series: >-
-          fleet_condition{instance="a", id="node_missing:n1", kind="node_missing",
-          severity="critical", has_alert="true", is_quiet="false"}
+          fleet_condition{instance="a", id="galera_member_lost:g-1", kind="galera_member_lost",
+          severity="warning", has_alert="true", is_quiet="false"}
         values: '1x20'
       - series: >-
           fleet_condition{instance="a", id="operation_failed:1", kind="operation_failed",

@@ -2,6 +2,10 @@
 #
 # The job that scrapes sf-api is called `fleet`. What describes the fleet is the same from every sf-api, so it is
 # aggregated with max (or min); what the API's processes count for themselves is summed.
+#
+# An alert for a condition reads `fleet_condition`, so that fleet alone holds the threshold. Where such an alert also
+# reads a gauge, the gauge only supplies a label. The alerts for lost or stalled database servers read no condition,
+# because they must fire while the ledger is down. The condition `KIND:_more` has no `object`.
 groups:
   - name: fleet-service
     rules:
@@ -56,47 +60,44 @@ groups:
           runbook: docs/reference/alerts.md#fleetauthenticationlimithit
       - alert: FleetCertificateExpiring
         expr: >-
-          (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
-          or min by (node) (max by (node) (node_certificate_expiry_timestamp_seconds)
-          or label_replace(max by (host) (fleet_certificate_expiry_timestamp_seconds), "node", "$1", "host", "(.*)")))
-          - time() < 30 * 86400
+          max by (node) (label_replace(
+          fleet_condition{id=~"credential_expiring:((api_)?certificate:.*|_more)", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: >-
-            A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+            A certificate of {{ or $labels.node "a further host" }} expires soon.
             Run `ansible-playbook -i INVENTORY site.yml`.
           runbook: docs/reference/alerts.md#fleetcertificateexpiring
       - alert: FleetCertificateExpiringSoon
         expr: >-
-          (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
-          or min by (node) (max by (node) (node_certificate_expiry_timestamp_seconds)
-          or label_replace(max by (host) (fleet_certificate_expiry_timestamp_seconds), "node", "$1", "host", "(.*)")))
-          - time() < 3 * 86400
+          max by (node) (label_replace(
+          fleet_condition{id=~"credential_expiring:((api_)?certificate:.*|_more)",
+          severity="critical", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: >-
-            A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+            A certificate of {{ or $labels.node "a further host" }} expires within days, or has expired.
             Run `ansible-playbook -i INVENTORY site.yml`.
           runbook: docs/reference/alerts.md#fleetcertificateexpiringsoon
       - alert: FleetAuthorityExpiring
-        expr: max(fleet_authority_expiry_timestamp_seconds) - time() < 30 * 86400
+        expr: max(fleet_condition{id="credential_expiring:authority", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: >-
-            A certificate authority expires in {{ $value | humanizeDuration }}.
-            Run `ansible-playbook -i INVENTORY rotate-secrets.yml`.
+          summary: "A certificate authority expires soon. Run `ansible-playbook -i INVENTORY rotate-secrets.yml`."
           runbook: docs/reference/alerts.md#fleetauthorityexpiring
       - alert: FleetNodeTokenExpiring
-        expr: max by (node) (node_token_expiry_timestamp_seconds) - time() < 30 * 86400
+        expr: >-
+          max by (node) (label_replace(fleet_condition{id=~"credential_expiring:node_token:.*", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: >-
-            The token of {{ $labels.node }} expires in {{ $value | humanizeDuration }}.
-            Run `ansible-playbook -i INVENTORY site.yml`.
+          summary: "The token of {{ $labels.node }} expires soon. Run `ansible-playbook -i INVENTORY site.yml`."
           runbook: docs/reference/alerts.md#fleetnodetokenexpiring
 
   - name: fleet-replication
@@ -143,11 +144,13 @@ groups:
             {{ or $labels.server "fleet cannot reach it" }}.
           runbook: docs/reference/alerts.md#fleetgalerastalled
       - alert: FleetGaleraClockSkew
-        expr: max by (server) (fleet_galera_clock_skew_seconds) > 1
+        expr: >-
+          max by (server) (label_replace(fleet_condition{kind="galera_clock_skew", is_quiet="false"},
+          "server", "$1", "object", "(.*)"))
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.server }} is {{ $value | humanizeDuration }} off the other members'."
+          summary: "The clock of {{ $labels.server }} differs from the other members' clocks."
           runbook: docs/reference/alerts.md#fleetgaleraclockskew
 
   - name: fleet-ledger
@@ -215,14 +218,19 @@ groups:
   - name: fleet-nodes
     rules:
       - alert: FleetNodeInError
-        expr: min by (node) (node_resource_health) == 0
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="node_in_error", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
+          summary: >-
+            {{ or $labels.node "A further node" }} is in error: its write probes fail, and it takes no instances.
           runbook: docs/reference/alerts.md#fleetnodeinerror
       - alert: FleetNodeUnderPressure
-        expr: max by (node, cause) (node_under_pressure) == 1
+        expr: >-
+          max by (node, cause) (node_under_pressure) == 1 and on (node)
+          label_replace(fleet_condition{kind="node_under_pressure", is_quiet="false"}, "node", "$1", "object", "(.*)")
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -235,25 +243,37 @@ groups:
           summary: "The kernel of {{ $labels.node }} has killed a guest or another process for memory."
           runbook: docs/reference/alerts.md#fleetoomkill
       - alert: FleetStorageOffline
-        expr: max by (node) (node_storage_offline) == 1
+        expr: >-
+          max by (id, node) (label_replace(fleet_condition{kind="pool_offline", object="default", is_quiet="false"},
+          "node", "$1", "id", "pool_offline:[^:@]+:(.*)"))
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The storage of {{ $labels.node }} hangs or is not mounted, so its guests cannot use their disks."
+          summary: >-
+            The storage of {{ or $labels.node "some nodes" }} hangs or is not mounted,
+            so guests cannot use their disks.
           runbook: docs/reference/alerts.md#fleetstorageoffline
       - alert: FleetStoragePoolOffline
-        expr: max by (node, pool) (node_storage_pool_offline) == 1
+        expr: >-
+          max by (id, node, pool) (label_replace(label_replace(
+          fleet_condition{kind="pool_offline", object!="default", is_quiet="false"},
+          "node", "$1", "id", "pool_offline:[^:@]+:(.*)"), "pool", "$1", "object", "(.*)"))
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The storage pool {{ $labels.pool }} of {{ $labels.node }} is offline, and takes no disks."
+          summary: >-
+            The storage pool {{ $labels.pool }} of {{ or $labels.node "some nodes" }} is offline, and takes no disks.
           runbook: docs/reference/alerts.md#fleetstoragepooloffline
       - alert: FleetNetworkBroken
-        expr: max by (node) (node_network_broken) == 1
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="network_broken", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Guests of {{ $labels.node }} are cut off from their network, or can get round its filters."
+          summary: >-
+            Guests of {{ or $labels.node "a further node" }} are cut off from their network,
+            or can get round its filters.
           runbook: docs/reference/alerts.md#fleetnetworkbroken
       - alert: FleetNodeEmulated
         expr: max by (node) (node_emulated) == 1
@@ -263,17 +283,24 @@ groups:
           summary: "{{ $labels.node }} has no KVM: its guests are emulated, and many times slower."
           runbook: docs/reference/alerts.md#fleetnodeemulated
       - alert: FleetNodeMissing
-        expr: max by (node) (node_state{state="missing"}) == 1 unless on (node) node_in_maintenance == 1
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="node_missing", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} is missing: it sent no fresh sample, and takes no instances."
+          summary: >-
+            {{ or $labels.node "A further node" }} is missing: it sent no fresh sample, and takes no instances.
           runbook: docs/reference/alerts.md#fleetnodemissing
       - alert: FleetFencingFailed
-        expr: max by (node) (node_fencing_failed) == 1
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="fencing_failed", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         labels: {severity: critical}
         annotations:
-          summary: "The fencing of {{ $labels.node }} failed: it may still be on, and no guest was restarted."
+          summary: >-
+            The fencing of {{ or $labels.node "a further node" }} failed: it may still be on,
+            and no guest was restarted.
           runbook: docs/reference/alerts.md#fleetfencingfailed
       - alert: FleetInstancesLost
         expr: max(scheduler_instances{state="lost"}) > 0
@@ -312,18 +339,21 @@ groups:
           summary: "{{ $labels.node }} holds {{ $value }} {{ $labels.dimension }}, more than its limit."
           runbook: docs/reference/alerts.md#fleetnodeoverlimit
       - alert: FleetDomainsDiffer
-        expr: max by (node) (node_domain_differences) > 0
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="domains_differ", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} domains of {{ $labels.node }} differ from the ledger."
+          summary: >-
+            The domains of {{ or $labels.node "a further node" }} differ from the ledger.
           runbook: docs/reference/alerts.md#fleetdomainsdiffer
       - alert: FleetNodesInQuestion
-        expr: max(scheduler_nodes_in_question) > 0
+        expr: max(fleet_condition{kind="node_in_question", is_quiet="false"})
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Since a restore of the ledger, {{ $value }} nodes keep guests from booting."
+          summary: "Since a restore of the ledger, some nodes keep guests from booting."
           runbook: docs/reference/alerts.md#fleetnodesinquestion
       - alert: FleetReservationClamped
         expr: max(increase(scheduler_capacity_reservation_clamps_total[1h])) > 0
@@ -335,11 +365,14 @@ groups:
   - name: fleet-work
     rules:
       - alert: FleetOperationsOverdue
-        expr: max by (kind) (scheduler_operations_overdue_seconds) > 300
-        for: 5m
+        expr: >-
+          max by (node) (label_replace(fleet_condition{kind="operations_overdue", is_quiet="false"},
+          "node", "$1", "object", "(.*)"))
+        for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "A {{ $labels.kind }} is due for {{ $value | humanizeDuration }} and no worker took it."
+          summary: >-
+            The worker of {{ or $labels.node "a further node" }} does not begin the operations that are due.
           runbook: docs/reference/alerts.md#fleetoperationsoverdue
       - alert: FleetOperationOld
         expr: max by (kind) (scheduler_operations_oldest_pending_age_seconds) > 3600
@@ -355,21 +388,27 @@ groups:
           summary: "{{ $value | humanize }} creates failed on their nodes in 15 minutes."
           runbook: docs/reference/alerts.md#fleetcreatesfailing
       - alert: FleetGuestsHalted
-        expr: max by (namespace) (scheduler_guests_halted) > 0
+        expr: >-
+          max by (namespace) (scheduler_guests_halted) > 0
+          and on () fleet_condition{kind="guest_halted", is_quiet="false"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} guests of {{ $labels.namespace }} have halted, or wait for a pool."
           runbook: docs/reference/alerts.md#fleetguestshalted
       - alert: FleetMaintenanceStalled
-        expr: max(scheduler_maintenance_trouble{cause="stalled"}) == 1
+        expr: >-
+          max(scheduler_maintenance_trouble{cause="stalled"})
+          and on () fleet_condition{kind="maintenance_stuck", is_quiet="false"}
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The maintenance makes no progress: its nodes may stay closed, and their guests off."
           runbook: docs/reference/alerts.md#fleetmaintenancestalled
       - alert: FleetMaintenanceFinishedNoNode
-        expr: max(scheduler_maintenance_trouble{cause="no_node_finished"}) == 1
+        expr: >-
+          max(scheduler_maintenance_trouble{cause="no_node_finished"})
+          and on () fleet_condition{kind="maintenance_stuck", is_quiet="false"}
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -399,47 +438,48 @@ groups:
           summary: "{{ $value | humanize }} placements in 15 minutes were refused for {{ $labels.code }}."
           runbook: docs/reference/alerts.md#fleetcreatesrefused
       - alert: FleetRulesBroken
-        expr: max(scheduler_broken_constraints) > 0
+        expr: max(fleet_condition{kind="rules_broken", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} constraints of instances do not hold."
+          summary: "Some constraints of instances do not hold."
           runbook: docs/reference/alerts.md#fleetrulesbroken
       - alert: FleetDuplicateAddress
-        expr: max(scheduler_duplicate_addresses) > 0
+        expr: max(fleet_condition{kind="duplicate_address", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} addresses belong to more than one instance."
+          summary: "Some addresses belong to more than one instance."
           runbook: docs/reference/alerts.md#fleetduplicateaddress
       - alert: FleetUndeletableLeftovers
-        expr: sum(max by (node) (node_undeletable_leftovers)) > 0
+        expr: max(fleet_condition{kind="leftover_undeletable", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The pools of {{ $value }} nodes have leftovers that fleet could not delete."
+          summary: "Some pools have leftovers that fleet could not delete."
           runbook: docs/reference/alerts.md#fleetundeletableleftovers
       - alert: FleetSnapshotsOverdue
-        expr: max by (namespace) (scheduler_snapshots_overdue) > 0
+        expr: >-
+          max by (namespace) (scheduler_snapshots_overdue) > 0
+          and on () fleet_condition{kind="snapshot_overdue", is_quiet="false"}
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} instances of {{ $labels.namespace }} lack their scheduled snapshot."
           runbook: docs/reference/alerts.md#fleetsnapshotsoverdue
       - alert: FleetSnapshotStoreFilling
-        expr: >-
-          min(scheduler_snapshot_store_free_bytes / clamp_min(scheduler_snapshot_store_size_bytes, 1)) < 0.25
+        expr: max(fleet_condition{kind="snapshot_store_filling", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Only {{ $value | humanizePercentage }} of the snapshot store is free."
+          summary: "The snapshot store is nearly full."
           runbook: docs/reference/alerts.md#fleetsnapshotstorefilling
       - alert: FleetBackupOverdue
-        expr: min(fleet_backup_age_seconds) > 2 * 86400
+        expr: max(fleet_condition{kind="backup_overdue", is_quiet="false"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "No backup of the ledger has succeeded for {{ $value | humanizeDuration }}."
+          summary: "The backup of the ledger is overdue."
           runbook: docs/reference/alerts.md#fleetbackupoverdue
       - alert: FleetClaimExceeded
         expr: >-

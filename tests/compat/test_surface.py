@@ -1,6 +1,7 @@
 """The public names of the last release keep working, except for the breaks that the changelog announces."""
 
 import json
+import re
 from collections.abc import Collection
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from tests.compat.surface import REQUIRED, surface
 # schemas that only this name has used. A release empties this table.
 BREAKS: dict[str, tuple[str, ...]] = {}
 
-CHANGELOG = Path(__file__).parents[2] / "CHANGELOG.md"
+ROOT = Path(__file__).parents[2]
 (BASELINE,) = baseline_files.matching("*-surface.json")
 
 
@@ -57,12 +58,19 @@ def test_no_required_input_was_added(old: dict[str, list[str]], new: dict[str, l
     assert [name for name in added if name.rpartition(" ")[0] in callable_then] == []
 
 
+def test_alerts_keep_their_names() -> None:
+    released = Path(__file__).with_name("alert_names.txt").read_text().split()
+    present = re.findall(r"- alert: (\w+)", (ROOT / "deploy/monitoring/alerts.yml").read_text())
+
+    assert {*released} - {*present} == set()
+
+
 def test_each_break_has_happened(gone: set[str]) -> None:
     assert [name for names in BREAKS.values() for name in names if name not in gone] == []
 
 
 def test_changelog_tells_users_of_each_break() -> None:
-    newest_release = CHANGELOG.read_text().split("\n## ")[1]
+    newest_release = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
     steps = newest_release.partition("### What you must do")[2].partition("\n### ")[0]
 
     assert [text for text in BREAKS if text not in " ".join(steps.split())] == []

@@ -6,7 +6,7 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ import yaml
 from fleet.api.app import application
 from fleet.api.problems import CODES
 from fleet.ledger.checks import reconcile_history
+from fleet.model.condition import TRAITS, ConditionKind
 from tests.provision import PROMETHEUS, PROMTOOL, required
 from tests.servers import HOST, Server, wait_until
 from tests.support.api.tls_api import ServedWithTls
@@ -30,6 +31,15 @@ RUNBOOK = ROOT / "docs" / "reference" / "alerts.md"
 METRIC = re.compile(r"\b(?:scheduler|fleet|node)_[a-z0-9_]+\b")
 STRING = re.compile(r'"[^"]*"')
 SEVERITIES = {"critical", "warning", "info"}
+# The first four must fire while the ledger is down. The last also covers lost instances that are no condition yet.
+ALERTS_WITHOUT_CONDITION = {
+    "FleetGaleraStalled",
+    "FleetGaleraMemberLost",
+    "FleetReplicaDetached",
+    "FleetReplicaNotApplying",
+    "FleetInstancesLost",
+}
+SCRAPE_SECONDS = 15
 
 
 def rules() -> list[Mapping[str, Any]]:
@@ -92,6 +102,14 @@ def test_stale_reconciler_alert_matches_admin_view_threshold() -> None:
     (rule,) = [rule for rule in rules() if rule["alert"] == "FleetReconcilerStale"]
 
     assert rule["expr"].endswith(f"> {reconcile_history.STALE_SECONDS}")
+
+
+def test_alert_of_a_condition_reads_that_condition() -> None:
+    read = {rule["alert"]: re.findall(r'fleet_condition\{(?:kind=|id=~?)"(\w+)', rule["expr"]) for rule in rules()}
+    of_conditions = {alert for traits in TRAITS.values() for alert in traits.alerts}
+
+    assert {alert for alert, kinds in read.items() if kinds} == of_conditions - ALERTS_WITHOUT_CONDITION
+    assert all(alert in TRAITS[ConditionKind(kind)].alerts for alert, kinds in read.items() for kind in kinds)
 
 
 def test_every_alert_is_tested_both_firing_and_silent() -> None:
@@ -200,6 +218,75 @@ def test_each_alert_fires_when_it_should_and_no_other_does() -> None:
     done = ran(required(PROMTOOL).path, "test", "rules", str(FOLDER / "alerts.test.yml"))
 
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def assert_fires(folder: Path, series: list[dict[str, str]], step_seconds: int, alerts: list[str]) -> None:
+    """Assert that exactly these alerts fire at some time in the first 30 minutes."""
+    expected = {
+        "expr": 'group by (alertname) (count_over_time(ALERTS{alertstate="firing"}[30m]))',
+        "eval_time": "30m",
+        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1} for alert in alerts],
+    }
+    case = {"interval": f"{step_seconds}s", "input_series": series, "promql_expr_test": [expected]}
+    document = {"rule_files": [str(FOLDER / "alerts.yml")], "evaluation_interval": case["interval"], "tests": [case]}
+    (folder / "case.yml").write_text(yaml.safe_dump(document), encoding="utf-8")
+    done = ran(required(PROMTOOL).path, "test", "rules", folder / "case.yml")
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_muted_or_planned_condition_fires_no_alert(tmp_path: Path) -> None:
+    (case,) = [case for case in cases() if case["name"].startswith("each condition")]
+    quiet = [
+        {**one, "series": one["series"].replace('is_quiet="false"', 'is_quiet="true"')} for one in case["input_series"]
+    ]
+
+    assert_fires(tmp_path, quiet, 60, [])
+
+
+def series_around_pause(pause_seconds: int) -> list[dict[str, str]]:
+    """A healthy fleet whose daemons all stop after ten minutes, each just before its next periodic work.
+
+    The pause spoils as many scrapes as it can. The nodes and the reconciler start a minute after the API.
+    """
+    stop = 600
+    back = stop + pause_seconds + SCRAPE_SECONDS
+    working = back + 60
+    times = range(0, 1801, SCRAPE_SECONDS)
+
+    def scraped(value_at: Callable[[int], object]) -> str:
+        return " ".join("stale" if stop <= at < back else str(value_at(at)) for at in times)
+
+    def age(period: int) -> str:
+        return scraped(lambda at: at - stop + period if stop <= at < working else at % period)
+
+    def condition(kind: str, has_alert: str) -> str:
+        return f'fleet_condition{{kind="{kind}", severity="critical", has_alert="{has_alert}", is_quiet="false"}}'
+
+    (healthy,) = [case for case in cases() if case["name"] == "a healthy fleet is silent"]
+    constants = {one["series"]: re.fullmatch(r"(\d+)x120", one["values"]) for one in healthy["input_series"]}
+    values = {name: scraped(lambda _, found=found: found[1]) for name, found in constants.items() if found}
+    for name in values:
+        if name.startswith("up{"):
+            values[name] = " ".join("0" if stop <= at < back else "1" for at in times)
+        elif name.startswith("fleet_http_"):  # each process counts from zero
+            values[name] = scraped(lambda at: 2 if at < stop else 0)
+    until_working = scraped(lambda at: 1 if back <= at < working else "stale")
+    values |= {
+        'node_sample_age_seconds{node="n1"}': age(60),
+        "scheduler_capacity_last_success_age_seconds": age(300),
+        condition("reconciler_silent", "false"): until_working,
+        condition("node_missing", "true"): until_working,
+    }
+    return [{"series": name, "values": own} for name, own in values.items()]
+
+
+def test_pause_of_an_upgrade_fires_no_alert(tmp_path: Path) -> None:
+    assert_fires(tmp_path, series_around_pause(90), SCRAPE_SECONDS, [])
+
+
+def test_longer_pause_is_an_outage(tmp_path: Path) -> None:
+    assert_fires(tmp_path, series_around_pause(120), SCRAPE_SECONDS, ["FleetApiDown"])
 
 
 @pytest.mark.soak

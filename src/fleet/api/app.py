@@ -22,7 +22,7 @@ from fleet.api import allocator, openapi, problems
 from fleet.api.batcher import Batcher
 from fleet.api.certificate import ServedCertificate
 from fleet.api.lane_threads import LaneThreads
-from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
+from fleet.api.metrics import PROBLEMS, current_conditions, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
 from fleet.api.routers import (
     admin,
@@ -80,7 +80,6 @@ from fleet.model.errors import FleetError
 from fleet.queue.pace import ScreenRates
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
-from fleet.services.conditions import of_servers
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.images.mirror import Mirror
 from fleet.services.monitoring.metrics import Gauges
@@ -160,12 +159,12 @@ def create_app(
     app.state.batcher = Batcher(context)
     replication = ReplicationGauges(context.database)
     app.state.replication = replication
+    app.state.certificate_expiry = certificate.expiry if certificate else lambda: None
     app.state.gauges = Gauges(
         context.database,
         context.settings.metrics_guests_max,
-        find_unstored=lambda: of_servers.stalls(replication.states()),
+        find_unstored=lambda: current_conditions(context, replication, app.state.certificate_expiry()),
     )
-    app.state.certificate_expiry = certificate.expiry if certificate else lambda: None
     app.state.status_reader = StatusReader(context, app.state.certificate_expiry)
     app.state.guest_backups_reader = GuestBackupsReader(context)
     app.state.explain_throttle = CpuThrottle()

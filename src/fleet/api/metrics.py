@@ -16,6 +16,9 @@ from prometheus_client.registry import Collector
 
 from fleet.api.problems import CODES
 from fleet.model.errors import DatabaseUnavailable
+from fleet.services.base.context import Context
+from fleet.services.conditions import listing, of_servers
+from fleet.services.monitoring import attention, expiring
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 
@@ -52,6 +55,15 @@ _decision_seconds = cache(DECISION_SECONDS.labels)
 
 def observe_decision(seconds: float, outcome: str) -> None:
     _decision_seconds(outcome).observe(seconds)
+
+
+def current_conditions(
+    ctx: Context, replication: ReplicationGauges, certificate_expiry: int | None
+) -> list[listing.ListedCondition]:
+    """The alerts read these, so they must not depend on a working reconciler more than `fleet status` does."""
+    served = expiring.of_api(ctx.settings.node_name, certificate_expiry)
+    troubles = attention.read(ctx.database, None, served)
+    return listing.current(ctx.database, troubles, is_admin=True, unstored=of_servers.stalls(replication.states()))
 
 
 def exposition(gauges: Gauges, replication: ReplicationGauges, certificate_expiry: int | None) -> list[bytes]:

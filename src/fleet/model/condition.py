@@ -223,9 +223,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.OFFSITE_OVERDUE: Traits("cluster", "The newest complete off-site backup is over two days old."),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(
         "host",
-        "A certificate, a certificate authority or a node token expires within 30 days.",
+        "A certificate, a certificate authority or a node token expires within 30 days. Critical within 7 days.",
         "FleetCertificateExpiring",
-        ("FleetAuthorityExpiring", "FleetNodeTokenExpiring"),
+        ("FleetCertificateExpiringSoon", "FleetAuthorityExpiring", "FleetNodeTokenExpiring"),
     ),
     ConditionKind.FENCE_DEVICE_FAILING: Traits("node", "A fence device has failed its daily test, and also the retry."),
     ConditionKind.SECURITY_UPDATES: Traits("cluster", "Nodes or control hosts have security updates to install."),

@@ -70,12 +70,18 @@ def scrape(caller: As) -> Series:
 def test_every_metric_that_is_described_is_in_scrape(admin: As) -> None:
     absent = {CERTIFICATE_EXPIRY, *(gauge.name for gauge in REPLICATION_GAUGES)}  # no TLS, and one database server
     absent.add("node_storage_pool_offline")  # no node has a further pool
-    absent |= {"fleet_condition"}  # no reconciler tracks any
     absent |= {"scheduler_guests_halted", "scheduler_maintenance_trouble", "node_network_broken"}  # no trouble
     absent.add("node_undeletable_leftovers")  # likewise
     absent |= {gauge.name for gauge in (*GUEST_GAUGES, GUESTS_TRUNCATED)}  # only with METRICS_GUESTS_MAX
 
     assert metric_names() - {name for name, _ in scrape(admin)} == absent
+
+
+def test_conditions_are_exported_without_a_reconciler(admin: As) -> None:
+    exported = {dict(labels)["id"] for name, labels in scrape(admin) if name == "fleet_condition"}
+
+    assert "reconciler_silent" in exported
+    assert exported == {condition["id"] for condition in admin.get("/attention").json()["conditions"]}
 
 
 def test_refusals_and_decisions_are_counted_across_workers(admin: As) -> None:

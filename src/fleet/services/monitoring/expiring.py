@@ -12,7 +12,7 @@ from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.condition import CASES_MAX
 from fleet.services.monitoring import overview
 
-NOTICE_SECONDS: Final = 30 * 86_400  # as in the alerts
+NOTICE_SECONDS: Final = 30 * 86_400
 RENEW_SECONDS: Final = 300.0
 
 Kind = Literal["certificate", "api_certificate", "authority", "node_token"]

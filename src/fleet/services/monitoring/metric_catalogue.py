@@ -196,7 +196,7 @@ GAUGES = (
         "1 for each condition. `has_alert`: its kind has its own alert. `is_quiet`: it is muted, or an expected "
         "effect of a maintenance.",
         YES,
-        ("id", "kind", "severity", "has_alert", "is_quiet"),
+        ("id", "kind", "object", "severity", "has_alert", "is_quiet"),
     ),
     GaugeSpec(
         "scheduler_maintenance_trouble",

@@ -41,7 +41,7 @@ class Gauges:
     def __init__(
         self, database: Database, guests_max: int = 0, find_unstored: Callable[[], Iterable[Condition]] = list
     ) -> None:
-        """`find_unstored` returns the conditions that keep the ledger from storing them."""
+        """`find_unstored` returns conditions that the reconciler may not have stored, such as its own silence."""
         self._database = database
         self._find_unstored = find_unstored
         self._guests = GuestGauges(database, guests_max) if guests_max else None
@@ -130,13 +130,13 @@ def _quotas(db: Database) -> Iterator[Series]:
 
 
 def _conditions(db: Database, unstored: Iterable[Condition]) -> Iterator[Series]:
-    present = {condition.id: condition for condition in unstored} | conditions.present(db)
+    present = conditions.present(db) | {condition.id: condition for condition in unstored}
     muted = conditions.mutes(db) if present else {}
     for condition in present.values():
         has_alert = TRAITS[condition.kind].alert is not None
         is_quiet = condition.is_planned or condition.id in muted
         flags = [str(flag).lower() for flag in (has_alert, is_quiet)]
-        yield "fleet_condition", [condition.id, condition.kind, condition.severity, *flags], 1
+        yield "fleet_condition", [condition.id, condition.kind, condition.object, condition.severity, *flags], 1
 
 
 def _troubles(db: Database) -> Iterator[Series]:

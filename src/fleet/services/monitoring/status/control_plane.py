@@ -22,7 +22,7 @@ from fleet.services.monitoring.status.check import Check, Problem, needed_hosts
 from fleet.services.monitoring.status.host_names import HostNames
 from fleet.services.tasks.steps import listed
 
-SKEW_SECONDS_MAX: Final = 1  # as in the alert FleetGaleraClockSkew
+SKEW_SECONDS_MAX: Final = 1
 MAJORITY_HOSTS_MIN: Final = 3
 _ADD_CONTROL_HOST: Final = "add a host to the group `control` and run `site.yml`"
 
