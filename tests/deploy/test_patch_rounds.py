@@ -68,7 +68,6 @@ def test_pause_asks_for_the_health_check():
         ({"idle_seconds": 0}, 9000, False),
         ({"idle_seconds": 101}, 9000, True),
         ({"idle_seconds": 9000}, 5, False),
-        ({}, 101, True),
     ],
 )
 def test_wait_ends_only_without_progress(answer, waited_seconds, ends):

@@ -315,7 +315,7 @@ def test_shutdown_timeout_changes_in_place(before, after, sent) -> None:
 
     plan = INSTANCE.plan_update(prior, config(shutdown_seconds=after))
 
-    assert request_body(prior).get("shutdown_seconds") == before  # compat(0.3.0): its API refuses the field
+    assert request_body(prior).get("shutdown_seconds") == before
     assert plan.state["id"] == prior["id"]
     assert update_body(prior, plan.state) == {"shutdown_seconds": sent}
 
@@ -326,7 +326,7 @@ def test_use_of_the_snapshot_policy_changes_in_place(before, after, sent) -> Non
 
     plan = INSTANCE.plan_update(prior, config(snapshot_policy=after))
 
-    assert request_body(prior).get("snapshot_policy") == before  # compat(0.4.0): its API refuses the field
+    assert request_body(prior).get("snapshot_policy") == before
     assert update_body(prior, plan.state) == {"snapshot_policy": sent}
 
 
@@ -336,7 +336,7 @@ def test_notes_change_in_place(before, after, sent) -> None:
 
     plan = INSTANCE.plan_update(prior, config(notes=after))
 
-    assert request_body(prior).get("notes") == before  # compat(0.4.0): its API refuses the field
+    assert request_body(prior).get("notes") == before
     assert (plan.replaced_by, update_body(prior, plan.state)) == ([], {"notes": sent})
 
 

@@ -8,7 +8,6 @@ from typer import Option
 from fleet.cli import question
 from fleet.cli.instance_history import last_snapshot
 from fleet.cli.session import CliContext
-from fleet.client import NotFound
 from fleet.model.lifecycle import Origin
 from fleet.names import qualified
 
@@ -18,10 +17,7 @@ Yes = Annotated[bool, Option("--yes", help="Do not ask before data is lost")]
 def must_ask(cli: CliContext, *, yes: bool) -> bool:
     if yes or not question.has_terminal():
         return False
-    try:
-        return bool(cli.api.get("/client-settings")["confirm_data_loss"])
-    except NotFound:  # compat(0.4.0): it has neither the route nor the setting
-        return False
+    return bool(cli.api.get("/client-settings")["confirm_data_loss"])
 
 
 def confirm_deletes(cli: CliContext, instances: Sequence[Mapping[str, Any]], *, with_adopted_disks: bool) -> None:

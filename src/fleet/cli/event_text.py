@@ -66,7 +66,7 @@ def show_events(cli: CliContext, path: str, options: EventOptions, default_limit
     shows_steps = cli.output.is_verbose or options.message or query.get("scheduling") or not cli.output.is_human
     shown = events if shows_steps else _without_placement_steps(events)
     if cli.output.is_brief and not shows_steps:
-        shown = [event for event in shown if not _is_routine(event)]
+        shown = [event for event in shown if not event["routine"]]
     print_events(cli.output, shown)
     if len(shown) < len(events):
         routine = "Routine events" if cli.output.is_brief else "The routine steps of placements"
@@ -74,20 +74,12 @@ def show_events(cli: CliContext, path: str, options: EventOptions, default_limit
 
 
 def sentence(event: Mapping[str, Any]) -> str:
-    """Prefer the API's words, which also cover the events of a later release. `fleet ctl` and 0.4.0 give none."""
+    """Prefer the API's words, which also cover the events of a later release. `fleet ctl` gives none."""
     if "sentence" in event:
         return str(event["sentence"])
     from fleet.sentences.events import sentence_of  # most commands print no event
 
     return sentence_of(event["message"], event["payload"])
-
-
-def _is_routine(event: Mapping[str, Any]) -> bool:
-    if "routine" in event:
-        return bool(event["routine"])
-    from fleet.sentences.events import is_routine  # compat(0.4.0): its API does not say
-
-    return is_routine(event["level"], event["message"], event["payload"])
 
 
 def as_stored(event: Mapping[str, Any]) -> dict[str, Any]:

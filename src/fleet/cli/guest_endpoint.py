@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from fleet.client.addresses import given_addresses_of
+from fleet.client.addresses import addresses_of
 from fleet.model.guest_address import split_endpoint, valid_addresses
 
 NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
@@ -31,11 +31,11 @@ def endpoint_of(instance: Mapping[str, Any]) -> GuestEndpoint | None:
 
     Each text is checked here, because it becomes an argument of ssh.
     """
-    given = given_addresses_of(instance.get("interfaces") or [], instance.get("fixed_addresses") or {})
+    given = addresses_of(instance["interfaces"])
     if given:
         return GuestEndpoint(given[0])
-    forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
+    forwarded = split_endpoint(instance["ports"].get("22", ""))
     if forwarded:
         return GuestEndpoint(*forwarded)
-    reported = valid_addresses(instance.get("addresses") or ())
+    reported = valid_addresses(instance["addresses"])
     return GuestEndpoint(reported[0]) if reported else None

@@ -38,12 +38,12 @@ def summary_of(instance: Mapping[str, Any], lines: Mapping[str, Any]) -> dict[st
         "disks": _disks(instance),
         "last_snapshot": lines.get("last_snapshot"),
         "schedule": _schedule(instance),
-        "notes": instance.get("notes"),
+        "notes": instance["notes"],
     }
     left_out = {*summary, *_IN_OTHER_LINES, *_ONLY_VERBOSE}
-    if instance.get("interfaces"):
+    if instance["interfaces"]:
         left_out |= _IN_INTERFACES
-    if instance.get("ports", {}).keys() <= {"22"}:  # it is the address
+    if instance["ports"].keys() <= {"22"}:  # it is the address
         left_out.add("ports")
     summary |= {name: value for name, value in lines.items() if name not in left_out and value != _USUAL.get(name)}
     summary["created_at"] = minute_text(instance["created_at"])
@@ -54,7 +54,7 @@ def summary_of(instance: Mapping[str, Any], lines: Mapping[str, Any]) -> dict[st
 def _addresses(instance: Mapping[str, Any]) -> str:
     """The one for logging in comes first."""
     endpoint = endpoint_of(instance)
-    addresses = instance.get("addresses", ())
+    addresses = instance["addresses"]
     if endpoint is None:
         return ", ".join(addresses)
     others = [address for address in addresses if address != endpoint.address]
@@ -62,17 +62,17 @@ def _addresses(instance: Mapping[str, Any]) -> str:
 
 
 def _disks(instance: Mapping[str, Any]) -> str:
-    disks = list(instance.get("data_disks", ()))
+    disks = list(instance["data_disks"])
     if instance["disk_gb"]:
-        disks.insert(0, {"name": ROOT, "size_gb": instance["disk_gb"], "pool": instance.get("pool"), "snapshot": True})
+        disks.insert(0, {"name": ROOT, "size_gb": instance["disk_gb"], "pool": instance["pool"], "snapshot": True})
     lines = []
     for disk in disks:
-        pool = "" if disk["pool"] in {None, DEFAULT_POOL} else f" in pool {disk['pool']}"
+        pool = "" if disk["pool"] == DEFAULT_POOL else f" in pool {disk['pool']}"
         unsaved = "" if disk["snapshot"] else ", left out of snapshots"
         lines.append(f"{disk['name']}: {values.disk(disk['size_gb'])}{pool}{unsaved}")
     return "\n".join(lines)
 
 
 def _schedule(instance: Mapping[str, Any]) -> str | None:
-    seconds = instance.get("snapshot_every_seconds")
+    seconds = instance["snapshot_every_seconds"]
     return f"a snapshot every {format_duration(seconds)}, keeps {instance['snapshot_keep']}" if seconds else None

@@ -14,16 +14,14 @@ class Login(Enum):
 
 
 def login_of(instance: Mapping[str, Any]) -> Login:
-    rescue = instance.get("rescue")
+    rescue = instance["rescue"]
     if rescue and not rescue["is_over"]:
         return Login.SSH
-    origin = instance.get("origin", "created")
-    has_seed = instance.get("virtual_hardware", {}).get("seed", True)  # compat(0.4.0): its API lacks the field
-    if origin == "adopted" or not has_seed:
+    if instance["origin"] == "adopted" or not instance["virtual_hardware"]["seed"]:
         return Login.UNKNOWN
-    if instance.get("ssh_keys") or instance.get("user_data_sha256"):
+    if instance["ssh_keys"] or instance["user_data_sha256"]:
         return Login.SSH
-    is_fresh = origin == "created" and instance.get("image") and not instance.get("snapshot")
+    is_fresh = instance["origin"] == "created" and instance["image"] and not instance["snapshot"]
     return Login.KEYLESS if is_fresh else Login.UNKNOWN
 
 

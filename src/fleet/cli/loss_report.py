@@ -26,14 +26,13 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
         output.listing(rows, ("instance", "name", "namespace", "loss", "from", "to", "local_disk", "why"))
     else:
         _print_summary(output, report, report["items"][0]["loss"] if node else f"any one {kind}")
-        if kind == "node" and "recovery_age_seconds" in report:  # compat(0.2.0): its API has no forecast
+        if kind == "node":
             _print_recovery(output, report, everything=everything)
         rows.sort(key=lambda row: row["to"] is not None)
         shown = rows if everything or node else rows[:ROWS_MAX]
-        # compat(0.2.0): its API names no disks.
-        names_disks = any(name != ROOT for row in rows for name in row.get("lost_disks", ()))
+        names_disks = any(name != ROOT for row in rows for name in row["lost_disks"])
         disks = "lost_disks" if names_disks else "local_disk"
-        devices = ("lost_devices",) if any(row.get("lost_devices") for row in rows) else ()
+        devices = ("lost_devices",) if any(row["lost_devices"] for row in rows) else ()
         columns = ("loss", "name", "namespace", disks, *devices, "to", *(() if report["survives"] else ("why",)))
         output.listing(shown, columns, title="instances")
         if len(rows) > len(shown):
@@ -56,14 +55,12 @@ def _print_summary(output: Output, report: Mapping[str, Any], subject: str) -> N
             output.text(f"{len(failing)} of {len(losses)} possible losses leave instances without one.")
     else:
         output.text(f"Yes: every instance has a destination after the loss of {subject}.", style="bold")
-    # compat(0.3.0): its API names no waiting replicas.
-    replicas = [guest for loss in losses for guest in loss["instances"] if guest.get("waits")]
+    replicas = [guest for loss in losses for guest in loss["instances"] if guest["waits"]]
     if replicas:
         output.text(f"Replicas that would wait, because running siblings hold all their destinations: {len(replicas)}.")
     if local := sum(loss["local_disks"] for loss in losses):
         output.text(f"Instances with a local disk: {local}. They lose their data and can only be rebuilt.")
-    # compat(0.3.0): its API names no devices.
-    if with_devices := [guest for loss in losses for guest in loss["instances"] if guest.get("lost_devices")]:
+    if with_devices := [guest for loss in losses for guest in loss["instances"] if guest["lost_devices"]]:
         output.text(f"Instances with devices: {len(with_devices)}. The data on a device stays with the lost node.")
     if report["survive"] == "rack" and (alone := sum(loss["nodes"] == [loss["loss"]] for loss in losses)):
         output.text(f"Nodes without the label rack: {alone}. Each counts as a rack of its own.")

@@ -45,8 +45,8 @@ def describe_interface(interface: Mapping[str, Any]) -> str:
     parts = [
         *interface["addresses"],
         *floating,
-        *(f"gateway {address}" for address in interface.get("gateways", ())),  # compat(0.4.0): its API has neither
-        *(f"dns {address}" for address in interface.get("dns", ())),
+        *(f"gateway {address}" for address in interface["gateways"]),
+        *(f"dns {address}" for address in interface["dns"]),
         interface["mac"],
         "filtered" if interface["filtered"] else "unfiltered",
     ]

@@ -29,22 +29,22 @@ def describe_node_state(node: Mapping[str, Any]) -> str:
         parts.append("no worker")
     if node["worker"] and node["worker"].get("emulated"):
         parts.append("emulated")
-    if any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
+    if any(pool["offline"] for pool in node["storage_pools"].values()):
         parts.append("pool offline")
-    if node.get("block"):
+    if node["block"]:
         parts.append(BLOCK_STATES[node["block"]["state"]])
-    if node.get("return_state"):
+    if node["return_state"]:
         parts.append(RETURN_STATES[node["return_state"]])
-    if node.get("pressed_for"):
+    if node["pressed_for"]:
         parts.append(f"{' and '.join(node['pressed_for'])} pressure")
-    if node.get("ranks_last_until"):
+    if node["ranks_last_until"]:
         parts.append(f"creates fail, last until {node['ranks_last_until'][11:16]}")
     return ", ".join(parts)
 
 
 def node_summary(node: Mapping[str, Any], instances: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """`instances` are some or all of those on the node."""
-    host = node.get("host") or {}  # compat(0.4.0): its API has none
+    host = node["host"]
     worker = node["worker"] or {}
     metrics = node["metrics"]
     threads = metrics.get("cpu_threads")
@@ -53,10 +53,10 @@ def node_summary(node: Mapping[str, Any], instances: Sequence[Mapping[str, Any]]
         "name": node["name"],
         "state": describe_node_state(node),
         "scheduling": None if node["scheduling"] == "enabled" else node["scheduling"],
-        "uptime": _written(host.get("uptime_seconds"), values.duration),
-        "address": host.get("address"),
-        "processor": _joined(host.get("processor"), _written(threads, lambda count: values.counted(count, "thread"))),
-        "kernel": host.get("kernel"),
+        "uptime": _written(host["uptime_seconds"], values.duration),
+        "address": host["address"],
+        "processor": _joined(host["processor"], _written(threads, lambda count: values.counted(count, "thread"))),
+        "kernel": host["kernel"],
         "vcpus": _joined(_committed(node, "cpus", str), _written(load, "load {:.1f}".format)),
         "memory": _joined(
             _committed(node, "memory_mb", values.memory),

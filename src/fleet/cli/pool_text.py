@@ -13,7 +13,7 @@ def print_pools(output: Output, nodes: Mapping[str, Mapping[str, Any]]) -> None:
     rows = [
         _row(name, node, pool, is_node_missing=figures.get("state") == "missing")
         for node, figures in nodes.items()
-        for name, pool in (figures.get("storage_pools") or {}).items()  # compat(0.2.0): its API has none
+        for name, pool in (figures["storage_pools"] or {}).items()
     ]
     if not rows:
         return

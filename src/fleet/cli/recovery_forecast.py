@@ -6,18 +6,14 @@ from typing import Any, Final
 
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
-from fleet.client import NotFound
 
 PAGE: Final = 1000
 REASONS_MAX: Final = 10
 NAMES_MAX: Final = 3
 
 
-def read_forecast(cli: CliContext) -> dict[str, Any] | None:
-    try:
-        forecast: dict[str, Any] = cli.api.get("/placements/recovery", limit=PAGE)
-    except NotFound:  # compat(0.2.0): its API has no forecast
-        return None
+def read_forecast(cli: CliContext) -> dict[str, Any]:
+    forecast: dict[str, Any] = cli.api.get("/placements/recovery", limit=PAGE)
     while forecast["next_cursor"] is not None:
         page = cli.api.get("/placements/recovery", limit=PAGE, cursor=forecast["next_cursor"])
         forecast = page | {"items": forecast["items"] + page["items"]}
@@ -29,7 +25,7 @@ def show_forecast(output: Output, forecast: Mapping[str, Any], *, everything: bo
         output.json(forecast)
     elif output.is_human:
         print_obstacles(output, forecast["items"], forecast["nodes"], forecast["age_seconds"], everything=everything)
-        _print_replicas(output, forecast.get("waiting_replicas", {}), everything=everything)  # compat(0.3.0): has none
+        _print_replicas(output, forecast["waiting_replicas"], everything=everything)
         output.text("To see how many more instances fit, add --shape; to check the loss of a node, --survive node.")
     else:
         output.listing(forecast["items"], ("node", "reason", "detail"))

@@ -24,7 +24,7 @@ def resource_fields(
     removes: bool = False,
     read_current: Callable[[], Mapping[str, int]] | None = None,
 ) -> dict[str, Any]:
-    """Return the field for the API, which checks the names. compat(0.2.0): it refuses even an empty one.
+    """Return the field for the API, which checks the names. Without amounts, the request lacks the field.
 
     With `read_current`, an amount with a sign is a change of the current one.
     """
@@ -53,11 +53,11 @@ def resized_resources(texts: Sequence[str] | None, read_instance: Callable[[], M
     """Return the field of a resize. An instance has 0 of a resource that it does not list."""
 
     def read_held() -> Counter[str]:
-        return Counter(read_instance().get("custom_resources"))
+        return Counter(read_instance()["custom_resources"])
 
     return resource_fields(texts, "custom_resources", removes=True, read_current=read_held)
 
 
 def resource_limits_of(answer: Mapping[str, Any]) -> list[tuple[str, int, int]]:
-    """Return the name, use and limit of each resource of a claim or a namespace. compat(0.2.0): its API has none."""
-    return [(name, answer["used_resources"][name], limit) for name, limit in answer.get("limit_resources", {}).items()]
+    """Return the name, use and limit of each resource of a claim or a namespace."""
+    return [(name, answer["used_resources"][name], limit) for name, limit in answer["limit_resources"].items()]

@@ -1,4 +1,4 @@
-"""An instance's state in words, with what qualifies it. compat(0.1.0): its API sends none of those fields."""
+"""An instance's state in words, with what qualifies it."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -17,37 +17,37 @@ PAUSE_ADVICE: Final = {
 def describe_state(instance: Mapping[str, Any]) -> str:
     """Return, for example, `paused (io_error)`, `stopped (failed)` or `running (node missing)`."""
     marks = []
-    if instance["state"] == "stopped" and instance.get("error"):  # such as a crash
+    if instance["state"] == "stopped" and instance["error"]:  # such as a crash
         marks.append("failed")
-    if instance.get("pause_reason"):
+    if instance["pause_reason"]:
         marks.append(instance["pause_reason"])
-    if instance.get("panicked"):
+    if instance["panicked"]:
         marks.append("panicked")
-    if instance.get("rescue"):
+    if instance["rescue"]:
         marks.append("rescue ends" if instance["rescue"]["is_over"] else "rescue")
-    if instance.get("node_missing"):
+    if instance["node_missing"]:
         marks.append("node missing")
-    marks += [f"pool {name} offline" for name in instance.get("offline_pools") or ()]
-    marks += [f"network {name} offline" for name in instance.get("offline_networks") or ()]
+    marks += [f"pool {name} offline" for name in instance["offline_pools"]]
+    marks += [f"network {name} offline" for name in instance["offline_networks"]]
     return f"{instance['state']} ({', '.join(marks)})" if marks else str(instance["state"])
 
 
 def state_advice(instance: Mapping[str, Any]) -> str | None:
     """Say why the user cannot log in although the state or the addresses suggest it."""
-    if instance.get("node_missing"):
+    if instance["node_missing"]:
         return "Its node has stopped reporting. The state is the last known one, and commands wait for the node."
-    if instance.get("offline_pools"):
+    if instance["offline_pools"]:
         return (
             f"Its node has lost pool {', '.join(instance['offline_pools'])}, so the guest cannot use its disks there."
         )
-    if instance.get("offline_networks"):
+    if instance["offline_networks"]:
         return f"Network {', '.join(instance['offline_networks'])} has no carrier on its node."
-    if instance.get("pause_reason"):
+    if instance["pause_reason"]:
         reason = instance["pause_reason"]
         advice = PAUSE_ADVICE.get(reason, "Resume it")
         full_name = qualified(instance["namespace"], instance["name"])
         return f"The guest is paused: {pause_cause(reason)}. {advice}: fleet instance start {full_name}"
-    if instance.get("panicked"):
+    if instance["panicked"]:
         full_name = qualified(instance["namespace"], instance["name"])
         return f"Its kernel has panicked. Unless it reboots by itself: fleet instance reboot {full_name} --hard"
     return None

@@ -22,7 +22,7 @@ def subnet_changes(
     }
     by_version = {version: settings for version, settings in by_version.items() if version not in cleared}
 
-    # compat(0.4.0): there, a single --subnet replaces the only subnet, also with one of the other IP version.
+    # A single --subnet replaces the only subnet, also with one of the other IP version.
     if len(by_version) == 1 and len(given["subnet"]) == 1 and _version(given["subnet"][0]) not in by_version:
         (replaced,) = by_version.values()
         warn(f"--subnet replaces {replaced['subnet']}; to have both IP versions, give --subnet for each")

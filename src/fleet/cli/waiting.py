@@ -66,7 +66,7 @@ def wait_for(
             has_noted_throttle = True
             hint = f"the admin can pause it instead: fleet operation finish {uuid}"
             echo(status.console, f"note: the migration throttles the guest; {hint}", "dim")
-        subject = f"{operation.requested_kind or operation.kind} of instance {name}"
+        subject = f"{operation.requested_kind} of instance {name}"
         subject += f" on {operation.node}" if operation.node else ""
         if operation.state == "running" and operation.shutdown_seconds and not operation.progress:
             status.show(f"{subject}: the guest has {operation.shutdown_seconds} s to shut down")

@@ -48,16 +48,10 @@ def open_websocket(cli: CliContext, path: str) -> ClientConnection:
     except (OSError, WebSocketException) as error:
         raise Unreachable(f"{url} does not answer (WebSocket {path}): {reason(error)}") from error
     if response.status_code == HTTPStatus.OK:  # the log, which a plain GET of this path returns
-        raise Unexpected(
-            f"{url} does not speak WebSocket: "
-            "let its proxy pass the headers Upgrade and Connection on, or upgrade sf-api"
-        )
+        raise Unexpected(f"{url} does not speak WebSocket: let its proxy pass the headers Upgrade and Connection on")
     document = None
     with suppress(ValueError):
         document = json.loads(response.body)
     if isinstance(document, dict) and "code" in document:
         raise describe_refusal(document, path, None)
-    problem = f"{url} refused the WebSocket with {response.status_code} {response.reason_phrase}"
-    if response.status_code == HTTPStatus.FORBIDDEN:  # the answer to an unknown path
-        problem += "; its sf-api may be too old for this command"
-    raise Unexpected(problem)
+    raise Unexpected(f"{url} refused the WebSocket with {response.status_code} {response.reason_phrase}")

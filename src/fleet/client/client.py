@@ -124,9 +124,9 @@ class Client(Session):
         self.request("POST", "/notifications/mute", {"condition": condition_id, "seconds": seconds})
 
     def new_disks_pool(self) -> str:
-        """Return the pool of new disks that name none. compat(0.3.0): its API marks no pool."""
+        """Return the pool of new disks that name none. If no node has that pool, return `default`."""
         listed = self.get("/storage-pools")["items"]
-        return next((pool["name"] for pool in listed if pool.get("gets_new_disks")), "default")
+        return next((pool["name"] for pool in listed if pool["gets_new_disks"]), "default")
 
     def storage_pools(self) -> list[str]:
         """Return the names of the pools that a disk can be in."""

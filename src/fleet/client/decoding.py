@@ -1,4 +1,4 @@
-"""Turns the API's JSON into dataclasses, whichever release has sent it."""
+"""Turns the API's JSON into dataclasses."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
@@ -14,7 +14,7 @@ Reader = Callable[[Any], Any]
 
 @dataclass(frozen=True, kw_only=True)
 class Record:
-    """`raw` is the JSON, with any fields of a later release. A field that an older release lacks is None or empty."""
+    """`raw` is the JSON, with any fields of a later release. A field that an answer leaves out is None or empty."""
 
     raw: dict[str, Any] = field(default_factory=dict, repr=False, compare=False)
 

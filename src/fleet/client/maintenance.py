@@ -28,8 +28,7 @@ class Maintenances:
 
     def start(self, **options: Unpack[MaintenanceOptions]) -> Maintenance:
         """Begin to empty the hypervisors in waves."""
-        # compat(0.3.0): its API refuses the flags that it does not know, even if they are false.
-        body = {name: value for name, value in without_none(**options).items() if value is not False}
+        body = without_none(**options)
         return Maintenance.of(self._session.request("POST", "/maintenance", body, timeout=PLAN_SECONDS))
 
     def get(self) -> Maintenance:

@@ -61,10 +61,7 @@ class Networks:
 
     def node_networks(self) -> dict[str, str]:
         """Return the node network of each network. An instance takes either name, and shows the node network's."""
-        try:
-            return {network.name: network.node_network for network in self.list()}
-        except NotFound:  # compat(0.3.0): its API has no networks
-            return {}
+        return {network.name: network.node_network for network in self.list()}
 
     def as_shown_by(self, instance: Instance, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Return the `networks` and `fixed_addresses` of a request with the names that the instance would show."""

@@ -39,9 +39,7 @@ class Quotas:
         """Return None if the namespace has no quota, or does not exist."""
         try:
             return self.get(namespace)
-        except NotFound as error:
-            if error.problem.get("missing") not in {"quota", "namespace"}:  # compat(0.3.0): its API lacks the route
-                raise
+        except NotFound:
             return None
 
     def unset(self, namespace: str) -> None:

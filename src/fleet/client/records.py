@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from fleet.client.addresses import addresses_of, given_addresses_of, is_address
+from fleet.client.addresses import addresses_of, is_address
 from fleet.client.decoding import Record
 from fleet.client.errors import Remedy
 
@@ -141,7 +141,7 @@ class Instance(Record):
     @property
     def given_addresses(self) -> list[str]:
         """Its automatic and fixed addresses, in the order of its interfaces."""
-        return given_addresses_of(self.interfaces, self.fixed_addresses)
+        return addresses_of(self.interfaces)
 
     @property
     def automatic_addresses(self) -> list[str]:
@@ -262,7 +262,7 @@ class Event(Record):
     level: str
     message: str
     payload: dict[str, Any]
-    sentence: str | None = None  # compat(0.4.0): its API has neither this nor the next
+    sentence: str = ""
     routine: bool = False
 
 
@@ -288,7 +288,7 @@ class Operation(Record):
     cancel_requested_at: datetime | None
     shutdown_seconds: int = 0
     power_cut: bool = False
-    requested_kind: str | None = None  # compat(0.3.0): its API sends none
+    requested_kind: str = ""
     throttle_percent: int = 0
     max_pause_seconds: int | None = None
     warnings: list[str] = field(default_factory=list, hash=False)
@@ -670,9 +670,9 @@ class GuestBackups(Record):
 
 @dataclass(frozen=True, kw_only=True)
 class Status(Record):
-    conditions: list[Condition] | None = None  # compat(0.4.0): None from its API, which does not know them
+    conditions: list[Condition]
     unknown: list[str] = field(default_factory=list)
     can_lose_host: bool
     checks: list[StatusCheck]
-    guests: GuestBackups | None = None  # compat(0.4.0): None from its API
+    guests: GuestBackups
     expiring: Expiries

@@ -62,5 +62,4 @@ def with_query(path: str, query: Mapping[str, Any]) -> str:
 
 
 def without_none(**values: Any) -> dict[str, Any]:
-    """The API refuses unknown fields, so an older one works only if no unused field is sent."""
     return {name: value for name, value in values.items() if value is not None}

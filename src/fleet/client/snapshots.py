@@ -215,8 +215,7 @@ class Snapshots:
 
 
 def disk_of(snapshot: Snapshot, name: str) -> SnapshotDisk:
-    # compat(0.2.0): its API lists no disks.
-    disks = {disk.name: disk for disk in snapshot.disks} or {ROOT: SnapshotDisk.of(snapshot.raw | {"name": ROOT})}
+    disks = {disk.name: disk for disk in snapshot.disks}
     if name not in disks:
         raise InvalidArgument(f"snapshot {snapshot.name} does not hold a disk {name}", f"it holds {', '.join(disks)}")
     return disks[name]

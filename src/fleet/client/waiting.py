@@ -68,8 +68,7 @@ def for_operation(
 
     for document in documents():
         operation = Operation.of(document)
-        kind = operation.requested_kind or operation.kind
-        subject = f"{kind} of instance {name or operation.instance_name or operation.instance_uuid}"
+        subject = f"{operation.requested_kind} of instance {name or operation.instance_name or operation.instance_uuid}"
         if operation.state == "done":
             return operation
         if operation.state in {"failed", "cancelled"} or operation.finished_at:

@@ -13,7 +13,6 @@ from fleet.model.arch import parse_arch
 from fleet.model.body_problems import problems_of
 from fleet.model.custom_resources import without_zeros
 from fleet.model.disk_snapshot import KEEP_DEFAULT
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile
 from fleet.model.guest import parse_user_data, user_data_digest
@@ -76,7 +75,7 @@ def _keys(keys: list[str | None]) -> set[str]:
 def _key(text: str) -> str:
     try:
         return parse_ssh_key(text).split()[1]
-    except ValueError:  # compat(0.1.0): it has stored damaged keys
+    except ValueError:  # stored(0.1.0): its instances can have damaged keys
         return text
 
 
@@ -212,10 +211,6 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
         if argument.name in REQUESTED and values.get(argument.name, argument.default) != argument.default
     }
     given.setdefault("restart", "no")  # the plan has promised this, whatever the cluster's DEFAULT_RESTART is
-    if given.get("data_disks") == []:  # compat(0.2.0): it refuses even an empty list
-        del given["data_disks"]
-    if given.get("cdroms") == []:  # compat(0.4.0): likewise
-        del given["cdroms"]
     if hardware := virtual_hardware.requested(values):
         given["virtual_hardware"] = hardware
     return _with_placement(given)
@@ -266,12 +261,12 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
         **{name: size[name] for name in Size._fields},
         **RateLimits.of(instance)._asdict(),
         **virtual_hardware.actual(instance),
-        "data_disks": data_disks.value_of(instance.get("data_disks", ())),  # compat(0.2.0): its API has none
+        "data_disks": data_disks.value_of(instance["data_disks"]),
         "fixed_addresses": {
             network: {name: fixed.get(name) for name in ADDRESSES.fields}
-            for network, fixed in instance.get("fixed_addresses", {}).items()
+            for network, fixed in instance["fixed_addresses"].items()
         },
-        "pool": instance.get("pool", DEFAULT_POOL),  # compat(0.3.0): its API has none
+        "pool": instance["pool"],
         "image": instance["image"],
         "metadata": _as_jsonencode(metadata),
         "placement_rules": _as_jsonencode(instance["placement_rules"]),

@@ -45,8 +45,7 @@ class NetworkResource(FleetResource):
     def create(self, ctx: CreateContext, planned: State) -> State:
         networks = self.connection.client.networks
         name = planned["name"]
-        # compat(0.4.0): its API refuses the newer settings, even empty ones.
-        settings = {setting: value for setting, value in _settings_of(planned).items() if value not in (None, [])}
+        settings = {setting: value for setting, value in _settings_of(planned).items() if value is not None}
         try:
             network = networks.create(name, node_network=planned["node_network"], **settings)
         except Conflict as refusal:

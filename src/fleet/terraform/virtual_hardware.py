@@ -10,7 +10,7 @@ from tf.types import Unknown
 
 from fleet.model.guest_devices import GuestFirmware, GuestOs
 from fleet.model.input_errors import invalid
-from fleet.model.virtual_hardware import VirtualHardware, checked_clock, without_empty_end
+from fleet.model.virtual_hardware import checked_clock, without_empty_end
 from fleet.terraform.attributes import BOOLEAN, TEXT, TEXTS, Argument, Change, State, is_known
 from fleet.terraform.problems import Problem, program
 from fleet.terraform.resource import Plan
@@ -121,10 +121,9 @@ def changes(actual: State, prior: State, planned: State) -> dict[str, Any]:
 
 
 def actual(instance: Mapping[str, Any]) -> State:
-    """compat(0.4.0): its API has neither field."""
-    hardware = VirtualHardware().model_dump(mode="json") | instance.get("virtual_hardware", {})
+    hardware = instance["virtual_hardware"]
     values = {field.name: hardware[field.name] for field in FIELDS}
-    return values | {"firmware": hardware["firmware"] or "", "cdroms": instance.get("cdroms", [])}
+    return values | {"firmware": hardware["firmware"] or "", "cdroms": instance["cdroms"]}
 
 
 def _has_disc(cdroms: Any) -> bool:

@@ -147,16 +147,3 @@ def test_tenant_is_asked_and_deletes_only_what_it_has_confirmed(
 
     assert on_terminal("--as shop --key-file key instance delete web").code == 0
     assert (state_of(fleet, first), state_of(fleet, second)) == ("deleting", "creating")
-
-
-def test_earlier_api_means_no_question(fleet, on_terminal, monkeypatch):
-    instance = created(fleet, name="early")
-    get = Client.get
-
-    def without_the_route(client, path, **query):
-        return get(client, path.replace("/client-settings", "/no-such-route"), **query)
-
-    monkeypatch.setattr(Client, "get", without_the_route)
-
-    assert on_terminal("instance delete early").code == 0
-    assert state_of(fleet, instance) == "deleting"

@@ -32,7 +32,7 @@ def test_node_leads_with_its_machine_use_and_guests(served: Served, admin: As, p
     assert page.fits()
 
 
-def test_node_of_an_earlier_release_has_unknown_figures(served: Served, admin: As, page: Page, new_name: Names) -> None:
+def test_node_without_a_description_has_unknown_figures(served: Served, admin: As, page: Page, new_name: Names) -> None:
     node = new_name("node")
     served.node(node)
     admin.put(f"/nodes/{node}", {"backend": "libvirt"}).raise_for_status()

@@ -16,6 +16,7 @@ from fleet.model.body_problems import problems_of
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, parse_placement_request
 from fleet.model.ssh_key import parse_ssh_keys
+from tests.support.api.instance_json import shown_instance
 from tests.support.api.scripted_api import scripted_api
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -207,7 +208,7 @@ def test_secret_is_printed_bare_on_request(words, field, monkeypatch, capfd):
 
 def test_first_create_without_a_key_names_the_console(monkeypatch, capsys):
     guest = {"uuid": "u", "name": "web", "operation_id": None, "node": "n1", "state": "running", "machine": "q35"}
-    answer = guest | {"namespace": "shop", "image": "tiny", "min_disk_gb": 1, "items": []}
+    answer = shown_instance(**guest, namespace="shop", image="tiny") | {"min_disk_gb": 1, "items": []}
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: answer)
 

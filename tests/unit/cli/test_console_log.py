@@ -11,6 +11,7 @@ import pytest
 from fleet.cli import app, console_log
 from fleet.cli.output import strip_escapes
 from fleet.client import ApiError, Client, waiting
+from tests.support.api.instance_json import shown_instance
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
@@ -124,7 +125,9 @@ def test_wait_prints_login_hint_for_guest_with_key(
     }
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
-    monkeypatch.setattr(Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
+    monkeypatch.setattr(
+        Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else shown_instance(**guest)
+    )
     monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     assert app.run(["instance", *words, "--wait"]) == 0
@@ -150,7 +153,9 @@ def test_login_behind_nat_names_the_jump_host(
     }
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
-    monkeypatch.setattr(Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
+    monkeypatch.setattr(
+        Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else shown_instance(**guest)
+    )
 
     assert app.run(["instance", "start", UUID, "--wait"]) == 0
 
@@ -158,8 +163,10 @@ def test_login_behind_nat_names_the_jump_host(
 
 
 def test_progress_text_is_not_parsed_as_markup(monkeypatch):
-    running = {"kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
-    responses = iter([{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, {"state": "stopped"}])
+    running = {"requested_kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
+    responses = iter(
+        [{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, shown_instance(state="stopped")]
+    )
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: next(responses))
     monkeypatch.setattr(waiting, "OPERATION_POLL_SECONDS", 0)

@@ -19,7 +19,7 @@ from fleet.client import Client
 
 
 def an_event(at: str, message: str, **payload: Any) -> dict[str, Any]:
-    return {"at": at, "level": "info", "message": message, "payload": payload}
+    return {"at": at, "level": "info", "message": message, "payload": payload, "routine": False}
 
 
 @pytest.mark.parametrize("older", [False, True])
@@ -71,7 +71,7 @@ def test_terminal_gets_sentences_without_routine_events(
     newest_first = [
         an_event(at, "of a later release") | {"sentence": "Something new\x1b[2J", "routine": False},
         an_event(at, "guest crashed", node="hv1") | {"level": "warning"},
-        an_event(at, "instance move settled", from_node_id=1, to_node_id=2),
+        an_event(at, "instance move settled", from_node_id=1, to_node_id=2) | {"routine": True},
         an_event(at, "instance stop requested", by="system/ops"),
     ]
     monkeypatch.setattr(Client, "get", lambda *_, **_query: {"items": newest_first})

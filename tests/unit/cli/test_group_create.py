@@ -14,8 +14,8 @@ MEMBERS = [
     for nth in (1, 2)
 ]
 ADMITTED = (201, {"instances": MEMBERS, "tag": "group=web", "warnings": []}, {})
-FAILED = (200, {"kind": "create", "state": "failed", "error": "no kernel"}, {})
-DONE = (200, {"kind": "create", "state": "done"}, {})
+FAILED = (200, {"requested_kind": "create", "state": "failed", "error": "no kernel"}, {})
+DONE = (200, {"requested_kind": "create", "state": "done"}, {})
 IN_ERROR = (200, MEMBERS[0] | {"state": "error"}, {})
 RUNNING = (200, MEMBERS[1] | {"state": "running"}, {})
 TOO_MANY = (507, {"code": "out_of_capacity", "status": 507, "detail": "Only 1 of the 2", "transient": True}, {})

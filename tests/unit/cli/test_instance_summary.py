@@ -1,8 +1,9 @@
 from fleet.cli.instance_summary import summary_of
+from tests.support.api.instance_json import shown_instance
 
 
 def test_forwarded_address_is_not_repeated_without_its_port() -> None:
-    instance = {
+    instance = shown_instance() | {
         "uuid": "af4c9fca-4318-4821-bd1d-50af983a5f6c",
         "name": "web",
         "namespace": "system",

@@ -9,8 +9,9 @@ from fleet.cli.instance_text import print_login, warn_if_moved_to_simulated
 from fleet.cli.output import Output, OutputFormat
 from fleet.client import Client
 from fleet.model.trial_node import TRIAL_LABELS
+from tests.support.api.instance_json import shown_instance
 
-INSTANCE = {"uuid": "u", "name": "web", "namespace": "system", "state": "running", "node": "n1", "image": "tiny"}
+INSTANCE = shown_instance(uuid="u", name="web", namespace="system", state="running", node="n1", image="tiny")
 NO_SEED = {"virtual_hardware": {"seed": False}}
 SSH = "Log in: ssh -p 40001 root@127.0.0.1"
 SCREEN = """fleet knows of no login to this guest.

@@ -1,6 +1,7 @@
 import pytest
 
 from fleet.cli.state_text import describe_state, state_advice
+from tests.support.api.instance_json import shown_instance
 
 
 @pytest.mark.parametrize(
@@ -8,7 +9,7 @@ from fleet.cli.state_text import describe_state, state_advice
     [("stopped", "guest crashed", "stopped (failed)"), ("stopped", None, "stopped"), ("error", "no room", "error")],
 )
 def test_guest_that_is_off_after_a_failure_is_marked(state, error, expected):
-    assert describe_state({"state": state, "error": error}) == expected
+    assert describe_state(shown_instance(state=state, error=error)) == expected
 
 
 @pytest.mark.parametrize(
@@ -19,5 +20,5 @@ def test_guest_that_is_off_after_a_failure_is_marked(state, error, expected):
     ],
 )
 def test_advice_for_a_paused_guest_has_the_cause_and_the_command(reason, expected):
-    advice = state_advice({"state": "paused", "pause_reason": reason, "namespace": "shop", "name": "web"})
+    advice = state_advice(shown_instance(state="paused", pause_reason=reason, namespace="shop", name="web"))
     assert advice == f"The guest is paused: {expected}: fleet instance start shop/web"

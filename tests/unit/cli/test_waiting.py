@@ -11,7 +11,14 @@ from fleet.client import Client
 Fleet = Callable[..., str]
 CREATE = "instance create web --cpus 1 --memory 64M --wait"
 GUEST = {"uuid": "u", "name": "web", "state": "running", "node": "n1", "operation_id": "op"}
-PENDING = {"kind": "create", "state": "pending", "node": "n1", "progress": "", "error": None}
+PENDING = {
+    "kind": "create",
+    "requested_kind": "create",
+    "state": "pending",
+    "node": "n1",
+    "progress": "",
+    "error": None,
+}
 DONE = {"state": "done"}
 
 

@@ -6,7 +6,7 @@ from fleet.client import NotFound, WaitFailed, WaitTimeout, waiting
 from tests.support.api.scripted_api import DROPPED
 
 CREATING = {"uuid": "u", "state": "creating", "operation_id": "op"}
-OPERATION = {"uuid": "op", "kind": "create", "instance_uuid": "u", "state": "running"}
+OPERATION = {"uuid": "op", "kind": "create", "requested_kind": "create", "instance_uuid": "u", "state": "running"}
 PENDING = {"uuid": "u", "name": "web", "state": "pending", "node": None}
 RUNNING = PENDING | {"state": "running", "node": "n1"}
 

@@ -126,7 +126,7 @@ def update(
             resource,
             "limit_resources",
             removes=True,
-            read_current=lambda: _ResourceLimits(cli.api.get(path).get("limit_resources", {})),
+            read_current=lambda: _ResourceLimits(cli.api.get(path)["limit_resources"]),
         )
         _print_claim(cli.output, cli.api.request("PUT", path, body))
 
@@ -177,7 +177,7 @@ def _active(cli: CliContext, namespace: str) -> str:
 
 
 def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
-    for warning in claim.get("warnings", ()):
+    for warning in claim["warnings"]:
         warn(warning)
     if not output.is_human:
         output.record(claim)
@@ -194,7 +194,7 @@ def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
     output.listing(rows, ("dimension", "limit", "used", "left", "over"))
     if claim["coverage_state"] == "expired":
         output.text("It has expired and reserves no capacity.", style="bold red")
-    elif claim.get("expired"):
+    elif claim["expired"]:
         output.text(
             "It has expired and limits nothing. The next reconcile pass releases its capacity.", style="bold red"
         )

@@ -15,7 +15,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, NEW_DISK, Change
 from fleet.cli.sorting import SortOptions
 from fleet.cli.waiting import WaitOptions, wait_for
-from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.disks import ROOT
 from fleet.model.input_errors import shown
 from fleet.model.spelling import suggestion
 from fleet.names import qualified
@@ -39,8 +39,7 @@ def list_disks(cli: CliContext, instance: InstanceName, order: SortOptions) -> N
         for disk in found.data_disks
     ]
     if found.disk_gb:
-        pool = found.pool or DEFAULT_POOL  # compat(0.3.0): its API names none
-        rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": pool, "snapshot": True, "device": None})
+        rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": found.pool, "snapshot": True, "device": None})
     for row in rows:
         row["state"] = "changing" if row["name"] in found.unconfirmed_disks else "ok"
         if found.disk_move and found.disk_move.disk == row["name"]:

@@ -64,8 +64,7 @@ def add(
         body: dict[str, Any] = {"name": name, "arch": arch and parse_arch(arch), "min_disk_gb": min_disk or 0}
     except ValueError as error:
         raise Misused(f"--arch: {error}") from None
-    if firmware is not None:  # compat(0.1.0): its API refuses the field
-        body["firmware"] = firmware.value
+    body["firmware"] = firmware
     if any(image["name"] == name for image in cli.api.get_all("/images")):  # Fail before reading a large file.
         detail = f"an image named {name} already exists; remove it first, or choose another name"
         raise CliRefusal({"code": "conflict", "detail": detail})
@@ -115,7 +114,7 @@ def upload(
 
 
 def _print(cli: CliContext, image: Mapping[str, Any]) -> None:
-    for warning in image.get("warnings", ()):  # compat(0.4.0): its API has none
+    for warning in image["warnings"]:
         warn(warning)
     if cli.output.is_human:
         image = {name: value for name, value in image.items() if name != "warnings"}

@@ -369,9 +369,7 @@ def restore(
         target = cli.api.instances.get(resolved)
         resolved = target.uuid
         snapshot = _confirmed_snapshot(cli, instance, target, snapshot, disk)
-    body: dict[str, Any] = {"snapshot": snapshot}
-    if disk:  # compat(0.3.0): its API refuses the field
-        body["disks"] = disk
+    body = {"snapshot": snapshot, "disks": disk or None}
     try:
         _change(cli, [resolved], waiting.for_a_disk(), "/restore", body)
     except ApiError as refusal:

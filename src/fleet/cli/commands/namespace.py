@@ -53,7 +53,7 @@ def create(cli: CliContext, name: Namespace) -> None:
 def show(cli: CliContext, name: Namespace) -> None:
     """Show a namespace with its use and the limits of its claim and quota. A tenant can read its own."""
     namespace = cli.api.get(namespace_path(name))
-    if not cli.output.is_human or "used_cpus" not in namespace:  # compat(0.1.0): its API reports no use
+    if not cli.output.is_human:
         cli.output.record(namespace)
         return
     claim = "none"
@@ -132,9 +132,7 @@ def create_key(
     bare: Bare = False,
 ) -> None:
     """Create a key. Its secret is shown only once."""
-    body = without_none(name=name, expires_in_seconds=expires_in)
-    if read_only:  # compat(0.1.0): its API refuses the field
-        body["read_only"] = True
+    body = without_none(name=name, expires_in_seconds=expires_in, read_only=read_only)
     print_secret(cli.output, cli.api.request("POST", f"{namespace_path(namespace)}/keys", body), "key", bare=bare)
 
 

@@ -85,7 +85,7 @@ def create(
 def list_networks(cli: CliContext, order: SortOptions) -> None:
     """List the cluster networks. A tenant sees those that it may join."""
     networks = [_shown(cli, network.raw) for network in cli.api.networks.list()]
-    columns = (*COLUMNS, *SECOND_COLUMNS) if any(network.get("second_subnet") for network in networks) else COLUMNS
+    columns = (*COLUMNS, *SECOND_COLUMNS) if any(network["second_subnet"] for network in networks) else COLUMNS
     cli.output.listing(order.ordered(cli.output, networks, ["name"]), columns, title="networks")
     if not networks and cli.output.is_for_terminal:
         note("guests join the networks of their nodes; `fleet node show NODE` lists those for the admin")
@@ -190,7 +190,7 @@ def _shown(cli: CliContext, network: Mapping[str, Any]) -> Mapping[str, Any]:
     if not cli.output.is_human:
         return network
     fields = {name: value for name, value in network.items() if name != "warnings"}
-    if not network.get("second_subnet"):
+    if not network["second_subnet"]:
         fields = {name: value for name, value in fields.items() if not name.startswith("second_")}
     fields["namespaces"] = network["namespaces"] or "(all)"
     if not network["range"]:

@@ -108,9 +108,7 @@ class DrainOptions:
     def body(self) -> dict[str, Any]:
         names = [name.strip() for name in ",".join(self.to).split(",")] if self.to else None
         limits = without_none(destinations=names, parallel=self.parallel, deadline_seconds=self.deadline)
-        if self.ignore_pins:  # compat(0.1.0): its API refuses the field
-            limits["ignore_pins"] = True
-        return limits | {"any": self.any, "dry_run": self.dry_run}
+        return limits | {"any": self.any, "ignore_pins": self.ignore_pins, "dry_run": self.dry_run}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -186,7 +184,7 @@ def show(cli: CliContext, name: Name) -> None:
     if not output.is_human:
         output.record(node)
         return
-    block = node.pop("block", None)  # compat(0.3.0): its API has none
+    block = node.pop("block")
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
     node["metrics"].pop("storage_pools", None)  # they have a table
@@ -197,7 +195,7 @@ def show(cli: CliContext, name: Name) -> None:
         _print_every_field(output, node)
     print_pools(output, {name: node})
     _print_resources(output, node)
-    if node.get("hardware"):  # compat(0.2.0): its API has none
+    if node["hardware"]:
         print_hardware(output, node["hardware"])
     for key, columns in GPU_TABLES.items():
         if node[key]:
@@ -210,7 +208,7 @@ def show(cli: CliContext, name: Name) -> None:
         )
     if worker and worker.get("emulated"):
         output.text("\nThis node has no KVM, so its guests are emulated and slow. `fleet node check` on it says why.")
-    if shortfall_mb := node.get("memory_shortfall_mb"):
+    if shortfall_mb := node["memory_shortfall_mb"]:
         output.text(
             f"\nThe committed memory exceeds physical memory, swap and KSM's savings by {shortfall_mb} MiB."
             " If the guests use all of theirs, the kernel kills some."
@@ -409,10 +407,12 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
         remedy = f"power it off, then confirm that: {_fenced_command(name, options, wait=wait)}"
         raise Misused(f"if node {name} is still on, its guests could run twice", remedy)
     body = without_none(
-        fenced=options.fenced, rebuild=options.rebuild, dry_run=options.dry_run, deadline_seconds=options.deadline
+        fenced=options.fenced,
+        rebuild=options.rebuild,
+        dry_run=options.dry_run,
+        restore=options.restore,
+        deadline_seconds=options.deadline,
     )
-    if options.restore:  # compat(0.1.0): its API refuses the field
-        body["restore"] = True
     if options.snapshot:
         question = None if options.dry_run or yes else "Give it the disks of that snapshot?"
         body["snapshots"] = {
@@ -599,7 +599,7 @@ def _print_settings(output: Output, node: dict[str, Any]) -> None:
 
 def _print_resources(output: Output, node: dict[str, Any]) -> None:
     rows = []
-    for name, used in node.get("custom_resources_used", {}).items():  # compat(0.2.0): its API has none
+    for name, used in node["custom_resources_used"].items():
         count = node["custom_resources"].get(name)
         in_file = name in node["custom_resources_in_file"]
         rows.append({"resource": name, "count": count, "used": used, "in_file": in_file})

@@ -37,12 +37,12 @@ def list_operations(
         instance = resolve_instance(cli, instance)
     read_limit = order.rows_to_read(limit)
     operations = cli.api.get_all("/operations", limit=read_limit, state=state, instance=instance, node=node)
-    if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
-        operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
+    if cli.output.is_human:
+        operations = [listed | {"kind": listed["requested_kind"]} for listed in operations]
     if cli.output.is_brief:
         operations = [_brief_row(cli, operation) for operation in operations]
     operations = order.ordered(cli.output, operations)[:limit]
-    shows_throttle = cli.output.is_human and any(operation.get("throttle_percent") for operation in operations)
+    shows_throttle = cli.output.is_human and any(operation["throttle_percent"] for operation in operations)
     columns = list(BRIEF_COLUMNS if cli.output.is_brief else COLUMNS)
     if shows_throttle:
         columns.append("throttle_percent")
@@ -52,7 +52,7 @@ def list_operations(
 
 
 def _brief_row(cli: CliContext, operation: dict[str, Any]) -> dict[str, Any]:
-    name = operation.get("instance_name")
+    name = operation["instance_name"]
     instance = name_as_typed(cli, operation["namespace"], name) if name else shortened(operation["instance_uuid"])
     return operation | {"id": shortened(operation["uuid"]), "instance": instance}
 

@@ -174,7 +174,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOpti
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
         for name in ("dedicated", "huge_pages_mb", "data_disks", "cdroms", "virtual_hardware", "notes"):
-            if not body.get(name):  # compat(0.2.0): it refuses even an option that is off
+            if not body.get(name):  # a file may leave these blank, and the API refuses null
                 body.pop(name, None)
         if body.get("snapshot"):
             return body
@@ -325,10 +325,8 @@ def capacity(
         return
     is_bare = shape is None and node is None and not network and constraints == ConstraintOptions()
     if is_bare and cli.namespace == SYSTEM:
-        forecast = read_forecast(cli)
-        if forecast is not None:
-            show_forecast(cli.output, forecast, everything=all_nodes)
-            return
+        show_forecast(cli.output, read_forecast(cli), everything=all_nodes)
+        return
     if shape is None or node is not None:
         problem = "--node requires --survive" if node else "missing: --shape or --survive"
         raise Misused(problem, "fleet capacity --help")
@@ -388,7 +386,7 @@ def _print_limit(output: Output, result: dict[str, Any]) -> None:
 
 def _print_recovery(cli: CliContext, *, everything: bool) -> None:
     forecast = read_forecast(cli)
-    if forecast is not None and forecast["auto_evacuate"]:
+    if forecast["auto_evacuate"]:
         cli.output.text()
         print_obstacles(
             cli.output, forecast["items"], forecast["nodes"], forecast["age_seconds"], everything=everything

@@ -51,16 +51,14 @@ def rebalance(
     if relieve and min_gain is not None:
         raise Misused("--min-gain cannot be combined with --relieve")
     body = without_none(dry_run=not apply, max_moves=max_moves, min_gain=min_gain, deadline_seconds=deadline)
-    if relieve:  # compat(0.2.0): its API refuses the field
-        body["relieve"] = True
-    task = report(cli, cli.api.tasks.rebalance(**body).raw, wait=wait)
+    task = report(cli, cli.api.tasks.rebalance(relieve=relieve, **body).raw, wait=wait)
     for entry in task.get("unrelieved", ()):
         cli.output.text(f"node {entry['node']} is not relieved: {entry['detail']}")
     if task.get("broken_before"):
         counts = f"{task['broken_before']} before, {task['broken_after']} after the planned moves"
         cli.output.text(f"instances with a broken constraint: {counts}")
     for name, label in FIGURES.items():
-        if f"{name}_before" not in task:  # compat(0.1.0): its API reports only the imbalance
+        if f"{name}_before" not in task:  # a relief has no figures of the balance
             continue
         after = ""
         if task["moves"] and "reached" in task:

@@ -54,7 +54,7 @@ def resources(
         output.text("The ledger's counters cannot be read now; figures that need them are shown as -.", style=ALERT)
     _print_nodes(output, view)
     print_pools(output, view["per_node"])
-    if pools := view.get("pools_available"):  # compat(0.2.0): its API has none
+    if pools := view["pools_available"]:
         sums = ", ".join(f"{left_gb} GiB in {name}" for name, left_gb in pools.items())
         output.text(f"Left in all: {sums}. A shared storage counts once.", style="dim")
     _print_supplies(output, view["per_node"])
@@ -78,7 +78,7 @@ def resources(
 
 
 def _print_drift(output: Output, drift: Mapping[str, Any]) -> None:
-    age_seconds = round(drift.get("age_seconds", 0))  # compat(0.1.0): its API verifies on each call
+    age_seconds = round(drift["age_seconds"])
     verified = f"Verified {format_duration(age_seconds)} ago" if age_seconds else "Verified now"
     if count := drift["count"]:
         text = _differences("{row} {figure} is {stored}, should be {recomputed}", drift["differences"], count)
@@ -143,7 +143,7 @@ def _print_supplies(output: Output, nodes: Mapping[str, Any]) -> None:
         {"resource": name, "node": node, **amounts, "left": amounts["available"]}
         for node, figures in nodes.items()
         for field in ("hardware_resources", "custom_resources")
-        for name, amounts in (figures.get(field) or {}).items()  # compat(0.2.0): its API has none
+        for name, amounts in (figures[field] or {}).items()
     ]
     if rows:
         output.text()

@@ -26,11 +26,10 @@ def check(cli: CliContext, namespace: Annotated[str | None, Option(help="Only in
     cli.output.listing(broken if cli.output.is_json else named, COLUMNS, title="broken constraints")
     if broken:
         if cli.output.is_human:
-            # compat(0.3.0): its API has no `awaits_wave`
-            returning = sorted({item["name"] for item in broken if item.get("awaits_wave")})
+            returning = sorted({item["name"] for item in broken if item["awaits_wave"]})
             if returning:
                 note(f"{abridge(returning, NAMES_MAX)}: {WAVE_HINT}")
-            kinds = {item["constraint"] for item in broken if not item.get("awaits_wave")}
+            kinds = {item["constraint"] for item in broken if not item["awaits_wave"]}
             if kinds - {APART}:
                 note(HINT)
             if APART in kinds:

@@ -266,9 +266,10 @@ app.command()(snapshot_policy.coverage)
 
 
 def _sizes_mb(snapshot: dict[str, Any]) -> dict[str, int]:
-    added_bytes = snapshot.get("stored_bytes", snapshot["size_bytes"])  # compat(0.2.0): its API has only the latter
-    chain_bytes = snapshot.get("chain_bytes", added_bytes)  # compat(0.4.0): it has no chains
-    return {"size_mb": math.ceil(chain_bytes / 1024**2), "added_mb": math.ceil(added_bytes / 1024**2)}
+    return {
+        "size_mb": math.ceil(snapshot["chain_bytes"] / 1024**2),
+        "added_mb": math.ceil(snapshot["stored_bytes"] / 1024**2),
+    }
 
 
 def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
@@ -276,14 +277,14 @@ def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
         cli.output.record(snapshot)
         return
     hidden = {"disks", "left_out", "damaged_files"}
-    if snapshot.get("imported"):
+    if snapshot["imported"]:
         hidden |= {"instance_uuid", "instance_name", "operation_id"}
     fields = {name: value for name, value in snapshot.items() if name not in hidden}
-    for disk in [*snapshot.get("disks", ())[1:], *snapshot.get("left_out", ())]:
+    for disk in [*snapshot["disks"][1:], *snapshot["left_out"]]:
         content = f"{disk['size_bytes']} bytes, sha256 {disk['sha256'] or '-'}" if "sha256" in disk else "left out"
         # An imported disk has never been in a pool: the create chooses its pool.
-        place = "" if snapshot.get("imported") else f" in pool {disk['pool']}"
+        place = "" if snapshot["imported"] else f" in pool {disk['pool']}"
         fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB{place}, {content}"
-    if snapshot.get("damaged_files"):
+    if snapshot["damaged_files"]:
         fields["damage"] = snapshot_verification.damage_in_words(snapshot)
     cli.output.record(fields)

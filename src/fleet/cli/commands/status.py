@@ -17,7 +17,6 @@ CONDITION_COLUMNS: Final = (
     *("is_planned", "muted_until", "sentence", "next_step"),
 )
 SHOWN_OF_KIND_MAX: Final = 3
-EARLIER_API: Final = "the API that has answered is of an earlier release, and lists no conditions"
 INDENT: Final = " " * 17  # below the summary
 RETRY_SECONDS: Final = 15  # outlasts a failover of the database
 NEXT_STEPS: Final = (
@@ -46,7 +45,7 @@ def status(
         _print_report(output, answer)
     else:
         output.listing(list(map(_row, answer["checks"])), ("subject", "ok", "summary", "detail", "next_step"))
-        if answer.get("conditions"):
+        if answer["conditions"]:
             note(f"needs attention now: {len(answer['conditions'])}; --conditions lists that instead of the checks")
     if not answer["can_lose_host"]:
         raise Exit(REFUSED)
@@ -72,8 +71,6 @@ def _row(check: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _list_conditions(output: Output, answer: Mapping[str, Any]) -> None:
-    if "conditions" not in answer:  # compat(0.4.0)
-        raise CliRefusal({"code": "conflict", "detail": EARLIER_API})
     if output.is_human:
         condition_text.print_conditions(output, answer["conditions"], answer["unknown"])
         return
@@ -83,12 +80,6 @@ def _list_conditions(output: Output, answer: Mapping[str, Any]) -> None:
 
 
 def _print_report(output: Output, answer: Mapping[str, Any]) -> None:
-    if "conditions" not in answer:  # compat(0.4.0)
-        output.text(f"Needs attention now: unknown, because {EARLIER_API}.", style="bold")
-        output.text()
-        _print_checks(output, answer)
-        _print_expiries(output, answer["expiring"])
-        return
     condition_text.print_conditions(output, answer["conditions"], answer["unknown"], of_kind_max=SHOWN_OF_KIND_MAX)
     if not answer["conditions"] and not answer["can_lose_host"]:
         output.text("The checks below ask something else: whether the fleet would recover if a host failed.", hang=0)
@@ -112,8 +103,7 @@ def _print_checks(output: Output, answer: Mapping[str, Any]) -> None:
         for problem in check["problems"]:
             output.text(INDENT + problem["detail"])
             output.text(f"{INDENT}next: {problem['next_step']}")
-    if "guests" in answer:  # compat(0.4.0)
-        _print_guests(output, answer["guests"])
+    _print_guests(output, answer["guests"])
 
 
 def _print_guests(output: Output, guests: Mapping[str, Any]) -> None:
@@ -122,16 +112,3 @@ def _print_guests(output: Output, guests: Mapping[str, Any]) -> None:
     output.text(f"{'guests':<12}{'-':<5}{guests['summary']}", style="yellow" if is_lacking else "")
     if is_lacking:
         output.text(f"{INDENT}`fleet snapshot coverage` lists them")
-
-
-def _print_expiries(output: Output, expiring: Mapping[str, Any]) -> None:
-    if not expiring["total"]:
-        return
-    output.text()
-    output.text(f"Certificates and tokens to renew: {expiring['total']}", style="yellow")
-    for expiry in expiring["items"]:
-        subject = expiry["kind"].replace("_", " ")
-        if expiry["host"]:
-            subject += f" of {expiry['host']}"
-        day = expiry["expires_at"].partition("T")[0]
-        output.text(f"  {subject}, valid until {day}: run `{expiry['command']}`")

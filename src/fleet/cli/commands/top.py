@@ -38,7 +38,7 @@ def top(
             output.text(title, style="bold")
             output.listing(list(map(_row, found[key])), (*IDENTITY, *FIGURES, *RATES), title="guest is known to wait")
             output.text()
-        if found.get("at_limit"):  # compat(0.3.0): its API has none
+        if found["at_limit"]:
             output.text("At a rate limit (*)", style="bold")
             output.listing(list(map(_row, found["at_limit"])), ("name", "namespace", "node", *RATES, "limit"))
             output.text()
@@ -47,7 +47,7 @@ def top(
 
 def _row(guest: Mapping[str, Any]) -> dict[str, Any]:
     row = dict(guest)
-    reached = guest.get("limits_reached", ())
+    reached = guest["limits_reached"]
     row["limit"] = ", ".join(limit.removesuffix("_mb").replace("_", "-") for limit in reached)
     for name, digits in zip(FIGURES, (2, 2, 0), strict=True):
         row[name] = "?" if guest[name] is None else f"{guest[name]:.{digits}f}"

@@ -16,7 +16,7 @@ const NAME_LIST = { ...NAMES, wide: true };
 function presentValues(instance, nameOf) {
   const fixed = Object.entries(instance.fixed_addresses).map(([network, one]) => [nameOf(network), one]);
   const fixedText = FIXED_ADDRESSES.show(Object.fromEntries(fixed));
-  const addressed = (instance.interfaces ?? []).filter(({ addresses }) => addresses.length > 0);
+  const addressed = instance.interfaces.filter(({ addresses }) => addresses.length > 0);
   return {
     networks: instance.networks.map(nameOf),
     fixed: fixedText ? FIXED_ADDRESSES.parse(fixedText) : {},

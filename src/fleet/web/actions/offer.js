@@ -6,7 +6,7 @@ import { sentence } from "../lib/format.js";
 import { openMessage } from "../ui/dialog.js";
 import { button, notice } from "../ui/widgets.js";
 
-/** compat(0.4.0): its API lists no actions, and a request may reach it during a roll-out. */
+/** An instance from a list has no `actions`. */
 export const refusalOf = (instance, action) => instance.actions?.[action] ?? null;
 
 const asReason = (refusal) => sentence(refusal).replace(/^[a-z]/, (letter) => letter.toUpperCase());

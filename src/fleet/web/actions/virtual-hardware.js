@@ -72,9 +72,7 @@ export function withDiscList({ cdroms, ...body }) {
   return { ...body, cdroms: second ? [first, second] : [first] };
 }
 
-/** compat(0.4.0): its API has no `virtual_hardware`. */
-const isChangeable = ({ virtual_hardware: hardware, external, origin }) =>
-  hardware && !external && origin !== "adopted";
+const isChangeable = ({ external, origin }) => !external && origin !== "adopted";
 
 export function changeableHardwareFields(instance) {
   if (!isChangeable(instance)) return [];
@@ -108,7 +106,7 @@ function valueInWords([name, value]) {
   return value ? `${nounOf(name)} ${value}` : `no ${nounOf(name)}`;
 }
 
-export const pendingHardware = ({ pending_hardware: pending = {} }) =>
+export const pendingHardware = ({ pending_hardware: pending }) =>
   Object.entries(pending).map(valueInWords).join(", ");
 
 /** The lines of an instance's page. They name only what differs from the guest of a cloud image. */

@@ -52,8 +52,7 @@ export function withFixedNetworks(body) {
 /** An IPv6 range can have more addresses than a number holds exactly. */
 export const addressCount = (count) => (count > 1e9 ? "over a billion" : amount(count));
 
-/** compat(0.3.0): its API has no `interfaces`. */
-const givenAddresses = ({ fixed_addresses: fixed, interfaces = Object.values(fixed) }) =>
+const givenAddresses = ({ interfaces }) =>
   interfaces.flatMap(({ addresses }) => addresses.map((address) => address.split("/")[0]));
 
 /** Those that fleet gave the instance come first. */

@@ -92,11 +92,7 @@ function calm(failedChecks) {
   return notice("neutral", `Nothing has broken, but ${reservation}.`);
 }
 
-const couldNotFindOut = (reason) => notice("warn", "Could not find out what needs attention. ", reason);
-
 export function conditionList({ conditions, unknown }, actionFor, failedChecks = 0) {
-  // compat(0.4.0): its API, which may answer during a roll-out, lists no conditions
-  if (!conditions) return couldNotFindOut("An API of an earlier release has answered; this ends with the roll-out.");
   if (!conditions.length && !unknown.length) return calm(failedChecks);
   return [unknown.length > 0 && doubts(unknown), conditions.length > 0 && rows(conditions, actionFor)];
 }
@@ -105,7 +101,7 @@ export function conditionList({ conditions, unknown }, actionFor, failedChecks =
 export function conditionSection(actionFor, failedChecks) {
   const shown = (answer) => conditionList(answer, actionFor, failedChecks());
   // An earlier "nothing" must not stay on the page, not even dimmed.
-  const failed = (error) => couldNotFindOut(sentence(error.message));
+  const failed = (error) => notice("warn", "Could not find out what needs attention. ", sentence(error.message));
   const content = live(() => get("/attention").then(shown, failed), { seconds: POLL_SECONDS });
   return section("Needs attention", content);
 }

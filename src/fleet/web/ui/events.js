@@ -11,9 +11,6 @@ const ROWS = 12;
 const FIRST_READ = 2 * ROWS;
 const SECOND_READ = 100;
 
-// compat(0.4.0): during an upgrade, its API may answer, which sends no sentence.
-const eventSentence = (event) => event.sentence ?? event.message;
-
 function stored({ message, at, payload }) {
   const text = (value) => (typeof value === "string" ? value : JSON.stringify(value));
   const fields = Object.entries({ at, ...payload }).map(([name, value]) => [name, text(value)]);
@@ -44,14 +41,14 @@ function story(events, draw, tag, noun) {
 export async function decisionSteps(decision) {
   const { items } = await get(`/decisions/${decision}/events`);
   const row = (step) =>
-    el("li", el("details", el("summary", withCode(eventSentence(step)), " ", levelBadge(step)), stored(step)));
+    el("li", el("details", el("summary", withCode(step.sentence), " ", levelBadge(step)), stored(step)));
   return story(items, row, "ol.steps", "routine step");
 }
 
 /** A sentence that opens to the stored event. `before` and `after` are further content of its line. */
 export function eventDetails(event, { before, after } = {}) {
   const { decision } = event.payload;
-  const summary = el("summary", before, withCode(eventSentence(event)), " ", levelBadge(event), after);
+  const summary = el("summary", before, withCode(event.sentence), " ", levelBadge(event), after);
   const steps = decision && Object.assign(el("div"), { drawsItself: true });
   // The API replays a decision to list its steps, so they are read only for a line that is opened.
   const ontoggle = () => {

@@ -38,14 +38,11 @@ const OUTCOMES = new Map([
 ]);
 
 function outcome(operation, kind) {
-  return OUTCOMES.get(kind) ?? OUTCOMES.get(kindOf(operation)) ?? `${heading(kind)} has finished.`;
+  return OUTCOMES.get(kind) ?? OUTCOMES.get(operation.requested_kind) ?? `${heading(kind)} has finished.`;
 }
 
 /** For work, "running" would look like the state of an instance. */
 export const workBadge = (state) => badge(state === "running" ? "in progress" : state);
-
-// compat(0.3.0): during an upgrade, its API may answer without `requested_kind`.
-const kindOf = (operation) => operation.requested_kind ?? operation.kind;
 
 const medium = ({ kind }) => (kind === "change_disc" ? "disc" : "disk");
 
@@ -102,7 +99,7 @@ function control({ uuid, kind, state, step, finished_at: finished, deadline_at: 
 
 export const operationTable = (operations, { withInstance = false } = {}) =>
   table(operations, (operation) => operation.uuid, {
-    Operation: (operation) => el("b", kindOf(operation).replaceAll("_", " ")),
+    Operation: (operation) => el("b", operation.requested_kind.replaceAll("_", " ")),
     Instance:
       withInstance &&
       ((operation) => [
@@ -115,7 +112,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
     Action: operations.some(control) && control,
   });
 
-function progress(operation, { inDialog = true, kind = kindOf(operation) }) {
+function progress(operation, { inDialog = true, kind = operation.requested_kind }) {
   const { state, error } = operation;
   if (state === "done" && operation.step === "next_start")
     return notice("warn", `The running guest gets the ${medium(operation)} when fleet next starts or reboots it.`);

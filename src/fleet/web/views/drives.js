@@ -7,11 +7,10 @@ import { empty, link, section, table } from "../ui/widgets.js";
 const DRIVES = [1, 2];
 
 export function instanceDrives(instance) {
-  const hardware = instance.virtual_hardware; // compat(0.4.0): its API has none
-  if (!hardware || instance.external || instance.origin === "adopted" || instance.state === "deleted") return null;
+  if (instance.external || instance.origin === "adopted" || instance.state === "deleted") return null;
   const slots = DRIVES.map((drive) => ({ drive, disc: instance.cdroms[drive - 1] }));
   const actions = (slot) => nodesOf(driveActions(instance, slot));
-  if (!hardware.drives) return section("Drives", empty("No drives."), actions(slots[0]));
+  if (!instance.virtual_hardware.drives) return section("Drives", empty("No drives."), actions(slots[0]));
   const list = table(slots, (slot) => slot.drive, {
     Drive: ({ drive }) => el("b", `Drive ${drive}`),
     Disc: ({ disc }) => (disc ? link(disc, `images/${encodeURIComponent(disc)}`) : "empty"),

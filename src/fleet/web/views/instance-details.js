@@ -52,7 +52,7 @@ function network(instance, nameOf) {
     Networks: instance.networks.map(nameOf).join(", "),
     "Reported addresses": lines(instance.addresses),
     "MAC addresses": lines(instance.mac_addresses),
-    Interfaces: (instance.interfaces ?? []).map((one) => networkInterface(nameOf(one.network), one)),
+    Interfaces: instance.interfaces.map((one) => networkInterface(nameOf(one.network), one)),
     "Fixed addresses": Object.entries(instance.fixed_addresses).map(([name, one]) => fixedAddresses(nameOf(name), one)),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
   });

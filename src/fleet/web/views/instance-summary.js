@@ -50,7 +50,6 @@ const overview = (instance, nameOfNetwork) =>
   });
 
 function notes(instance) {
-  if (instance.notes === undefined) return null; // compat(0.4.0): its API has none
   const text = instance.notes ? el("p.notes-text", { tabindex: 0 }, instance.notes) : el("p.soft", "No notes.");
   return section("Notes", el("div.card", text), notesButton(instance));
 }

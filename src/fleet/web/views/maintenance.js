@@ -41,7 +41,7 @@ function summary(maintenance) {
   return el(
     "div.card.stack",
     reason && !isUnderWay && notice(tone, reasonText(sentence(reason))),
-    (maintenance.warnings ?? []).map((warning) => notice("warn", warning)),
+    maintenance.warnings.map((warning) => notice("warn", warning)),
     state === "running" &&
       el(
         "div",

@@ -73,7 +73,7 @@ export function networkView(name) {
       Gateway: lines(network.gateway, network.second_gateway),
       "DNS servers": lines(...network.dns),
       Range: lines(network.range, network.second_range),
-      Excluded: lines(...(network.exclude ?? [])), // compat(0.4.0): its API has no exclusions
+      Excluded: lines(...network.exclude),
       Addresses: rangeUse(network),
       "New guests": newGuests(network),
       Created: when(network.created_at),

@@ -17,8 +17,7 @@ import { gpuUnitTable, instanceNames } from "./gpus.js";
 import { instanceList } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
 
-/** compat(0.4.0): its API has no `host`, and its nodes report none. */
-function hostCard({ host = {}, metrics, arch, backend }) {
+function hostCard({ host, metrics, arch, backend }) {
   const absent = backend === "simulated" ? "simulated" : "unknown";
   const part = (title, value, note) =>
     el("div", { key: title }, el("small", title), value ? el("p", value) : el("p.soft", absent), el("small", note));

@@ -34,7 +34,7 @@ async function instanceHits(text) {
 
 async function nodeHits(text) {
   if (!may("GET /nodes")) return { hits: [], hasMore: false };
-  const addresses = (node) => [node.host?.address].filter(Boolean); // compat(0.4.0): its API has no `host`
+  const addresses = (node) => [node.host.address].filter(Boolean);
   const matches = (node) => [node.name, ...addresses(node)].some((value) => contains(value, text));
   const { items, next_cursor: next } = await findNodes(undefined, matches);
   const hits = items.map((node) => ({

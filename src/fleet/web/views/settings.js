@@ -6,23 +6,13 @@ import { el } from "../lib/dom.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { link, pageHeader, section, table, when } from "../ui/widgets.js";
 
-async function groupsOf(settings) {
-  try {
-    return (await get("/admin/config-groups")).items;
-  } catch (error) {
-    if (error.status !== 404) throw error;
-    // compat(0.4.0): its API, which may answer during a roll-out, has no groups
-    return [{ title: "All", keys: settings.map(({ key }) => key) }];
-  }
-}
-
 async function load(_cursor, { search = "", state }) {
   const words = search.toLowerCase().split(/[\s_]+/);
   const matches = ({ key, meaning, is_set: isSet }, title) =>
     words.every((word) => `${title} ${key} ${meaning}`.toLowerCase().includes(word)) &&
     (!state || isSet === (state === "set"));
   const { items } = await get("/admin/config");
-  const groups = await groupsOf(items);
+  const { items: groups } = await get("/admin/config-groups");
   const byKey = new Map(items.map((setting) => [setting.key, setting]));
   const found = groups.map((group) => ({
     ...group,

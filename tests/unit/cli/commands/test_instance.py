@@ -8,9 +8,16 @@ import pytest
 
 from fleet.cli import app
 from fleet.client import Client, waiting
+from tests.support.api.instance_json import shown_instance
 
 CREATE = ["--json", "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--wait-for-address"]
-RUNNING = {"uuid": "1", "name": "web", "node": "a", "state": "running", "mac_addresses": ["0e:00:00:00:00:01"]}
+RUNNING = shown_instance() | {
+    "uuid": "1",
+    "name": "web",
+    "node": "a",
+    "state": "running",
+    "mac_addresses": ["0e:00:00:00:00:01"],
+}
 
 
 @pytest.fixture
@@ -38,7 +45,7 @@ def create(monkeypatch, capsys):
 
 
 @pytest.mark.parametrize(
-    "known", [{"addresses": ["192.0.2.50"]}, {"fixed_addresses": {"lan": {"addresses": ["192.0.2.50/24"]}}}]
+    "known", [{"addresses": ["192.0.2.50"]}, {"interfaces": [{"addresses": ["192.0.2.50/24"], "automatic": False}]}]
 )
 def test_it_waits_until_an_address_is_known(create, known):
     code, printed = create({}, {}, known)

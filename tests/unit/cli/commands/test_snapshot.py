@@ -12,7 +12,8 @@ from fleet.cli.output import Output, OutputFormat
 def test_imported_disk_has_no_pool(imported: bool, shown: str, capsys) -> None:
     disk = {"size_gb": 1, "pool": "default", "size_bytes": 512, "sha256": "ab"}
     disks = [disk | {"name": "root"}, disk | {"name": "data"}]
+    snapshot = {"imported": imported, "disks": disks, "left_out": [], "damaged_files": []}
 
-    _show(SimpleNamespace(output=Output(OutputFormat.HUMAN)), {"imported": imported, "disks": disks})
+    _show(SimpleNamespace(output=Output(OutputFormat.HUMAN)), snapshot)
 
     assert shown in capsys.readouterr().out

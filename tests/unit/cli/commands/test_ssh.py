@@ -8,9 +8,10 @@ import pytest
 from fleet.cli import app
 from fleet.client import Client
 from tests.provision import SSH, required
+from tests.support.api.instance_json import shown_instance
 
 UUID = "6b7e0000-0000-4000-8000-000000000001"
-WEB = {"uuid": UUID, "name": "web", "namespace": "shop", "state": "running", "node": "secret", "external": False}
+WEB = shown_instance(uuid=UUID, name="web", namespace="shop", state="running", node="secret")
 REPORTED = {"addresses": ["198.51.100.9"]}
 FORWARDED = {"addresses": ["127.0.0.1"], "ports": {"22": "127.0.0.1:40001"}}
 GIVEN = {"interfaces": [{"addresses": addresses} for addresses in ([], ["2001:db8::7/64"], ["192.0.2.7/24"])]}

@@ -37,7 +37,7 @@ def ends_wait(maintenance: Maintenance, waited_seconds: float, idle_seconds_max:
     """A run that continues a stalled maintenance waits the whole time again, because the cause may just have gone."""
     if next_step(maintenance) != "wait":
         return True
-    idle_seconds: float = maintenance.get("idle_seconds", waited_seconds)  # compat(0.3.0): its API does not say
+    idle_seconds: float = maintenance["idle_seconds"]
     return min(idle_seconds, waited_seconds) > idle_seconds_max
 
 

@@ -23,7 +23,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, merge_patch
 
 from fleet.client import Accepted, DiskChange, Instance, NameTaken, NotFound, WaitError
-from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.disks import ROOT, Disk
 from fleet.model.lifecycle import OperationKind
 from fleet.model.virtual_hardware import changed_drives
 
@@ -302,7 +302,7 @@ class _Steps:
         self._run.record(current | {"custom_resources": held}, current | changes | {"custom_resources": resources})
 
     def _move_root(self) -> None:
-        present = self._instance.pool or DEFAULT_POOL  # compat(0.3.0): its API has none
+        present = self._instance.pool
         wanted = self._options["pool"]
         if wanted not in {None, present}:
             self._move_disk(ROOT, wanted, can_try=self._instance.state not in BEING_CREATED)
@@ -366,7 +366,7 @@ class _Steps:
 
     def _change_devices(self) -> None:
         """This follows the discs, because only empty drives can be taken away."""
-        current = instance_hardware.present(self._instance)
+        current = self._instance.virtual_hardware
         changes = instance_hardware.changes(self._run, self._instance)
         if not changes:
             return

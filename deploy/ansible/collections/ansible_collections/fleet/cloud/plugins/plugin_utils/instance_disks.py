@@ -10,7 +10,7 @@ from pydantic import TypeAdapter, ValidationError
 from fleet.client import Instance
 from fleet.model.body_problems import problems_of
 from fleet.model.data_disks import DataDisks
-from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.disks import Disk
 from fleet.model.spelling import suggestion
 
 FIELDS: Final = ("name", "size_gb", "pool", "snapshot")
@@ -44,7 +44,7 @@ def wanted(run: ModuleRun, instance: Instance) -> dict[str, Disk]:
         checked = TypeAdapter(DataDisks).validate_python(requested(run, instance))
     except ValidationError as error:
         raise CannotApply(f"data_disks: {'; '.join(problem['message'] for problem in problems_of(error))}") from None
-    if run.options["pool"] not in {None, instance.pool or DEFAULT_POOL}:
+    if run.options["pool"] not in {None, instance.pool}:
         _require_pool(run, run.options["pool"])
     if any(entry.name not in before for entry in checked):
         new_disks_pool = run.client.new_disks_pool()

@@ -15,11 +15,6 @@ CHANGEABLE: Final = tuple(name for name in VirtualHardware.model_fields if name 
 _IMPLIED_BY_BLANK_DISK: Final = ("firmware", "tpm", "seed")
 
 
-def present(instance: Instance) -> dict[str, Any]:
-    """compat(0.4.0): its API has no such field."""
-    return VirtualHardware().model_dump(mode="json") | instance.virtual_hardware
-
-
 def wanted_discs(run: ModuleRun, instance: Instance | None) -> list[str]:
     """A play without `cdroms` keeps the discs of the instance."""
     if run.options["cdroms"] is None:
@@ -55,23 +50,22 @@ def require_discs(run: ModuleRun, names: Iterable[str]) -> bool:
 
 def requested(run: ModuleRun, replaced: Instance | None) -> dict[str, Any]:
     """Return these fields of a create. A replacement takes over what the play leaves out."""
-    old = VirtualHardware.of({"virtual_hardware": present(replaced) if replaced else {}})
+    old = VirtualHardware.of({"virtual_hardware": replaced.virtual_hardware if replaced else {}})
     hardware = old.stored()
     if old.os is not GuestOs.LINUX:  # its system would fill in other values than the usual ones
         hardware = old.model_dump(mode="json", exclude_none=True)
     if replaced and not replaced.image and run.options["image"]:
         hardware = {name: value for name, value in hardware.items() if name not in _IMPLIED_BY_BLANK_DISK}
-    fields = {
+    return {
         "cdroms": wanted_discs(run, replaced),
         "virtual_hardware": {**hardware, **run.given(*FIXED, *CHANGEABLE)},
     }
-    return {name: value for name, value in fields.items() if value}  # compat(0.4.0): it refuses them
 
 
 def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the values that differ and cannot change in place: those of the instance, and those of the play."""
     wanted = run.given(*FIXED)
-    current = present(instance)
+    current = instance.virtual_hardware
     names = [name for name in wanted if current[name] != wanted[name]]
     return {name: current[name] for name in names}, {name: wanted[name] for name in names}
 
@@ -79,7 +73,7 @@ def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any
 def changes(run: ModuleRun, instance: Instance) -> dict[str, Any]:
     """Return `virtual_hardware` of the update that the play needs."""
     wanted = run.given(*CHANGEABLE)
-    current = present(instance)
+    current = dict(instance.virtual_hardware)
     if "firmware" in wanted:
         current["firmware"] = run.client.images.firmware_of(instance)
     if wanted.get("clock", "").lower() == UTC_CLOCK:

@@ -20,7 +20,6 @@ from fleet.model.guest import user_data_digest
 from fleet.model.input_errors import refusal_of
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import InstanceRequest
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 SIZES: Final = ("cpus", "memory_mb", "disk_gb")
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
@@ -68,9 +67,7 @@ def changeable(instance: Instance) -> dict[str, Any]:
         "node": instance.placement.node,
         "node_labels": instance.placement.labels,
         "protected": instance.protected,
-        **{name: instance.raw.get(name) for name in SETTINGS},
-        "shutdown_seconds": instance.shutdown_seconds or SHUTDOWN_SECONDS_DEFAULT,  # compat(0.3.0): its API has none
-        "snapshot_policy": instance.snapshot_policy or "on",  # compat(0.4.0): likewise
+        **{name: instance.raw[name] for name in SETTINGS},
     }
 
 
@@ -82,19 +79,12 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
         former = size_of(replaced) | changeable(replaced)
         former |= {name: replaced.raw.get(name) for name in (*fixed, "strategy")}
         values = {name: value for name, value in former.items() if value and name != "protected"}
-        if replaced.pool:  # compat(0.3.0): its API has none
-            values["pool"] = replaced.pool
+        values["pool"] = replaced.pool
         if run.options["snapshot"]:
             values.pop("image", None)
         if run.options["snapshot_every_seconds"] == 0:
             values.pop("snapshot_keep", None)
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *fixed, *ONLY_AT_CREATION)
-    if values.get("shutdown_seconds") == SHUTDOWN_SECONDS_DEFAULT:  # compat(0.3.0): it refuses the field
-        del values["shutdown_seconds"]
-    if values.get("snapshot_policy") == "on":  # compat(0.4.0): likewise
-        del values["snapshot_policy"]
-    if values.get("notes") == "":  # compat(0.4.0): likewise
-        del values["notes"]
     values |= run.given("pool")
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources
@@ -160,7 +150,7 @@ def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any
     wanted = _as_stored(run.given("user_data", *fixed_options(run)), instance)
     before, after = instance_hardware.fixed_differences(run, instance)
     for name, value in wanted.items():
-        current = instance.raw.get(name)  # an earlier API lacks a new field
+        current = instance.raw[name]
         is_unknown = not current and instance.origin != "created"  # an adopted or rebuilt guest has no full request
         if not is_unknown and _comparable(name, current) != _comparable(name, value):
             before[name] = current
