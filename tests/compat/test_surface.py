@@ -13,7 +13,26 @@ from tests.compat.surface import REQUIRED, surface
 # The deliberate breaks since the last release. A key is text that the changelog has under "What you must do". Its value
 # lists the names that went, as `surface` spells them. A name includes its parts, such as a command's options, and the
 # schemas that only this name has used. A release empties this table.
-BREAKS: dict[str, tuple[str, ...]] = {}
+BREAKS: dict[str, tuple[str, ...]] = {
+    "`GET /attention`": (
+        "AttentionAnswer broken_networks",
+        "AttentionAnswer broken_nodes",
+        "AttentionAnswer broken_rules",
+        "AttentionAnswer duplicate_addresses",
+        "AttentionAnswer exceeded_limits",
+        "AttentionAnswer expiring",
+        "AttentionAnswer failed_operations",
+        "AttentionAnswer halted_guests",
+        "AttentionAnswer instances_on_missing_nodes",
+        "AttentionAnswer is_reconciler_silent",
+        "AttentionAnswer maintenance",
+        "AttentionAnswer nodes_in_question",
+        "AttentionAnswer overdue_snapshots",
+        "AttentionAnswer pressed_nodes",
+        "AttentionAnswer seconds_without_backup",
+        "AttentionAnswer undeletable_leftovers",
+    ),
+}
 
 ROOT = Path(__file__).parents[2]
 (BASELINE,) = baseline_files.matching("*-surface.json")

@@ -92,7 +92,8 @@ def add_pressure(scenario: Scenario) -> None:
     def are_all_pressed() -> bool:
         scenario.measure()
         scenario.publish("swapping", {"metrics": SWAPPING})
-        return bool(scenario.ask("GET", "/attention")["pressed_nodes"]["total"] == 3)
+        kinds = [condition["kind"] for condition in scenario.ask("GET", "/attention")["conditions"]]
+        return kinds.count("node_under_pressure") == 3
 
     wait_for(are_all_pressed, "the samples show a lasting shortage")
     relief = scenario.ask("POST", "/rebalance", {"relieve": True})

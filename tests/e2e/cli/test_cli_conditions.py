@@ -1,6 +1,7 @@
 """`fleet status` and `fleet notify mute` against a real API. No reconciler runs, which is a condition too."""
 
 import csv
+import time
 from contextlib import closing
 from datetime import datetime, timedelta
 
@@ -8,6 +9,8 @@ import pytest
 
 from fleet.client import Client
 from fleet.ledger.db.database import Database
+from fleet.ledger.records.access import expiries
+from fleet.ledger.records.access.expiries import Issued
 from tests.support.ledger.fleet_setup import execute
 
 NODES = [f"dead-{number}" for number in range(5)]
@@ -39,6 +42,18 @@ def test_status_begins_with_a_few_conditions_of_each_kind(fleet):
     assert "dead-3" not in conditions
     assert "`fleet status --conditions` also lists 2 more of the kind node_missing." in conditions
     assert "id reconciler_silent" in conditions
+
+
+def test_status_has_the_first_three_expiries_and_their_number(served, fleet):
+    soon = int(time.time()) + 86_400
+    with closing(Database(served.database_url)) as db:
+        expiries.record(db, {name: Issued(soon, 2 * soon) for name in NODES})
+        try:
+            expiring = fleet("--json", "status").json["expiring"]
+        finally:
+            expiries.record(db, {name: Issued(2 * soon, 2 * soon) for name in NODES})
+
+    assert ([item["kind"] for item in expiring["items"]], expiring["total"]) == (3 * ["certificate"], len(NODES))
 
 
 @pytest.mark.parametrize("form", [[], ["--json"], ["--csv"], ["--simple"]])

@@ -35,14 +35,12 @@ def blocks(db_guest):
     return writer
 
 
-def await_waiting_guests(site, cause, count):
+def await_waiting_guests(site, state, count):
     def are_listed():
-        listed = site.needing_attention()
-        return listed["total"] == count and {(row["cause"], row["detail"]) for row in listed["items"]} == {
-            (cause, POOL)
-        }
+        sentences = site.halted_guests()
+        return len(sentences) == count and all(f"pool {POOL}, which is {state}" in one for one in sentences)
 
-    until(are_listed, f"{count} guests with the cause {cause}")
+    until(are_listed, f"{count} guests that wait for a pool that is {state}")
 
 
 def await_wait(site, accepted, cause):
@@ -61,7 +59,7 @@ def manage_local_guest(site):
 
 
 def assert_all_resumes(site, blocks):
-    until(lambda: site.needing_attention()["total"] == 0, "no guest needs attention")
+    until(lambda: not site.halted_guests(), "no guest needs attention")
     acknowledged = blocks.stop()
     assert blocks.moment() == acknowledged
 
@@ -85,7 +83,7 @@ def test_frozen_ceph_hangs_no_daemon(ceph, site, db_guest, blocks, daemon):
         if len(crowd) > 1:
             freeze_qemu(site, crowd)
         assert site.differences() == []  # the audit asks for all sizes before the node knows of the outage
-        await_waiting_guests(site, "pool_offline", len(crowd) + 1)
+        await_waiting_guests(site, "offline", len(crowd) + 1)
         assert "not answer" in site.shown()["metrics"]["storage_pools"][POOL]["offline"]
         written = blocks.written()
         manage_local_guest(site)
@@ -94,7 +92,7 @@ def test_frozen_ceph_hangs_no_daemon(ceph, site, db_guest, blocks, daemon):
 
         site.restart_daemons()
         manage_local_guest(site)
-        await_waiting_guests(site, "pool_offline", len(crowd) + 1)
+        await_waiting_guests(site, "offline", len(crowd) + 1)
         for forced_stop in [site.instances.stop(uuid, force=True) for uuid in crowd]:
             forced_stop.wait()
         assert site.node.host.run(["virsh", "list", "--uuid"]).stdout.split() == [db_guest.uuid]
@@ -119,7 +117,7 @@ def test_full_pool_allows_deletes(ceph, site, blocks):
 
     with ceph.full(site.ceph_pool):
         start = site.instances.start(starting)  # its QEMU hangs, unless the node has noticed already
-        await_waiting_guests(site, "pool_full", 2)
+        await_waiting_guests(site, "full", 2)
         written = blocks.written()
         delete = site.instances.delete(running)
         site.instances.remove_disk(stopped, "old").wait()

@@ -86,13 +86,13 @@ def test_verify_ledger_reports_a_duplicate_even_without_its_rows(db, ctx, monkey
 def test_admin_hears_of_a_duplicate_and_no_tenant_does(db, ctx):
     def seen_by(namespace):
         client = client_for(ctx, lambda: Caller(namespace=namespace, key="test"))
-        return client.get("/attention").json()["duplicate_addresses"]["items"]
+        return [one for one in client.get("/attention").json()["conditions"] if one["kind"] == "duplicate_address"]
 
     revived(ctx)
 
     [duplicate] = seen_by("system")
-    assert (duplicate["address"], [instance["name"] for instance in duplicate["instances"]]) == (ONLY, ["kept", "old"])
-    assert "another address" in duplicate["remedy"]
+    assert all(part in duplicate["sentence"] for part in (ONLY, "kept", "old"))
+    assert "another address" in duplicate["next_step"]
     assert seen_by(fleet_setup.NAMESPACE) == []
     assert b"\nscheduler_duplicate_addresses 1.0\n" in b"".join(Gauges(db).exposition())
 

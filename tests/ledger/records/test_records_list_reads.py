@@ -205,5 +205,5 @@ def test_attention_reads_few_rows(reader: Reader, caller: str, monkeypatch: pyte
 
     response, reads = reader.get(caller, "/attention")
 
-    assert response.json()["overdue_snapshots"]["items"][0]["uuid"] == INSTANCE
+    assert f"snapshot_overdue:{INSTANCE}" in [condition["id"] for condition in response.json()["conditions"]]
     assert reads < READS_MAX

@@ -21,7 +21,7 @@ site = sites.site_on_emptied_ledger
 
 def test_advice_after_a_failed_restore_follows_what_is_known(site: Outage) -> None:
     def advice(namespace: str | None = None) -> str:
-        (failure,) = attention.read(site.db, namespace).failed_operations.items
+        (failure,) = attention.read(site.db, namespace).requested_failures.items
         return failure.instead_of_retry
 
     def mentions_of(command: str) -> list[bool]:

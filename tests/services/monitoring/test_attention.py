@@ -33,27 +33,7 @@ from tests.support.services import placement_setup
 
 HOUR = 3600
 DAY = 86_400
-NONE = {"items": [], "total": 0}
-CALM = {
-    "conditions": [],
-    "broken_nodes": NONE,
-    "broken_networks": NONE,
-    "nodes_in_question": NONE,
-    "undeletable_leftovers": NONE,
-    "pressed_nodes": NONE,
-    "instances_on_missing_nodes": NONE,
-    "halted_guests": NONE,
-    "maintenance": None,
-    "failed_operations": NONE,
-    "exceeded_limits": NONE,
-    "duplicate_addresses": NONE,
-    "broken_rules": 0,
-    "overdue_snapshots": NONE,
-    "seconds_without_backup": None,
-    "expiring": NONE,
-    "is_reconciler_silent": False,
-    "unknown": [],
-}
+CALM = {"conditions": [], "unknown": []}
 
 
 @pytest.fixture
@@ -105,18 +85,12 @@ def test_each_caller_sees_its_own_cases(db, node, lease):
         backup_history.record_success(db, "c1", "/backup")
 
     admin = seen_by("system")
-    assert [(one["name"], one["instances"]) for one in admin["broken_nodes"]["items"]] == [("a", 1)]
-    assert admin["pressed_nodes"] == {"items": [{"name": "b", "causes": ["cpu"]}], "total": 1}
-    (failure,) = admin["failed_operations"]["items"]
-    assert (failure["uuid"], failure["kind"], failure["error"]) == (failed, "resize", "no luck")
-    assert "resize the instance again" in failure["instead_of_retry"]
-    assert [one["uuid"] for one in admin["overdue_snapshots"]["items"]] == [uuid]
-    assert admin["broken_rules"] == 1
-    assert admin["seconds_without_backup"] >= 3 * DAY
-    own = {name: admin[name] for name in ("failed_operations", "overdue_snapshots", "broken_rules")}
-    stranded = {"items": [{"uuid": uuid, "name": "instance"}], "total": 1}
     tenant = seen_by("shop")
-    assert tenant | {"conditions": []} == CALM | own | {"instances_on_missing_nodes": stranded}
+    *_, failure = admin["conditions"]
+    assert all(part in failure["sentence"] for part in ("resize", "no luck"))
+    assert "resize the instance again" in failure["next_step"].lower()
+    assert tenant["conditions"][-1] == failure
+    assert tenant["unknown"] == []
     shared = ["rules_broken", f"snapshot_overdue:{uuid}"]
     assert [condition["id"] for condition in tenant["conditions"]] == [
         f"node_of_guest_missing:{uuid}",
@@ -176,8 +150,10 @@ def test_undeletable_leftover_reaches_the_admin_until_it_is_gone(db, node, lease
     publish("a", undeletable_pools="vms")
     publish("b", undeletable_pools="vms,default")
 
-    pools = [{"name": "default", "first_node": "b", "nodes": 1}, {"name": "vms", "first_node": "a", "nodes": 2}]
-    assert answer_for(db, "system")["undeletable_leftovers"] == {"items": pools, "total": 2}
+    default, vms = answer_for(db, "system")["conditions"]
+    assert (default["id"], vms["id"]) == ("leftover_undeletable:default", "leftover_undeletable:vms")
+    assert "on b has" in default["sentence"]
+    assert "on a and 1 other node" in vms["sentence"]
     assert answer_for(db, "shop") == CALM
     assert b'node_undeletable_leftovers{node="a"} 1.0' in b"".join(Gauges(db).exposition())
     monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 0)
@@ -193,9 +169,9 @@ def test_undeletable_leftover_reaches_the_admin_until_it_is_gone(db, node, lease
 
 def test_node_is_in_question_until_it_has_answered_without_a_rival(db, node, lease, monkeypatch):
     def causes():
-        found = answer_for(db, "system")["nodes_in_question"]
-        assert f"\nscheduler_nodes_in_question {found['total']}.0\n".encode() in b"".join(Gauges(db).exposition())
-        return [(one["name"], one["cause"]) for one in found["items"]]
+        found = attention.read(db, None).nodes_in_question
+        assert f"\nscheduler_nodes_in_question {found.total}.0\n".encode() in b"".join(Gauges(db).exposition())
+        return [(one.name, one.cause) for one in found.items]
 
     other = fleet_setup.node(db, "b", cpus=1)
     uuid = guest(db, node)
@@ -224,8 +200,10 @@ def test_broken_network_reaches_the_admin_until_it_is_repaired(db, node, lease, 
     publish(network_problem=problem)
     publish(network_problem=problem)
 
-    assert answer_for(db, "system")["broken_networks"] == {"items": [{"name": "a", "problem": problem}], "total": 1}
-    assert answer_for(db, "shop")["broken_networks"] == NONE
+    (broken,) = answer_for(db, "system")["conditions"]
+    assert broken["id"] == "network_broken:a"
+    assert problem in broken["sentence"]
+    assert answer_for(db, "shop") == CALM
     assert b'node_network_broken{node="a"} 1.0' in b"".join(Gauges(db).exposition())
     monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 0)
     node_troubles.store(db, lease)
@@ -277,8 +255,7 @@ def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
 
     def listed(namespace):
         guest_troubles.store(db, lease)
-        found = client_for(ctx, lambda: Caller(namespace=namespace, key="test")).get("/attention").json()
-        return {one["uuid"]: (one["cause"], one["detail"]) for one in found["halted_guests"]["items"]}
+        return {one.uuid: (one.cause, one.detail) for one in attention.read(db, namespace).halted_guests.items}
 
     panicked = changed("running", "panicked = 1")
     paused = changed("running", "pause_reason = 'io_error'")
@@ -288,7 +265,7 @@ def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
     operation(db, node, changed("stopped", "error = 'guest crashed'"), "start", "pending")
 
     expected = {panicked: ("panicked", None), paused: ("paused", "io_error"), crashed: ("failed", "guest crashed")}
-    assert listed("system") == listed("shop") == expected
+    assert listed(None) == listed("shop") == expected
     assert listed("other") == {}
     assert b'scheduler_guests_halted{namespace="shop"} 3.0' in b"".join(Gauges(db).exposition())
 
@@ -324,8 +301,8 @@ def test_failure_goes_once_it_is_dealt_with(db, node):
     expected = {case for case in cases if case[-1]}
     for namespace in (None, "shop"):
         assert {by_operation[uuid] for uuid in troubles.failures(db, namespace).uuids} == expected
-    shown = attention.shortened(attention.read(db, None)).failed_operations
-    assert (len(shown.items), shown.total) == (attention.SHOWN_MAX, len(expected))
+    found = attention.read(db, None)
+    assert found.own_failures.total + found.requested_failures.total == len(expected)
 
 
 def test_repeated_failure_is_one_case_and_too_many_are_admitted(db, node, monkeypatch):

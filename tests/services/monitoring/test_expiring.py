@@ -11,9 +11,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.access.expiries import Issued
 from fleet.services.monitoring import attention, expiring, overview
-from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup
-from tests.support.services import placement_setup
 
 NOW = int(time.time())
 
@@ -33,14 +31,13 @@ def named(db, served=None):
 
 
 def test_admin_sees_each_kind_with_its_command(db):
-    ctx = placement_setup.context(db)
     sample(db, "a", token_expiry=in_days(-1), certificate_expiry=in_days(31))
     sample(db, "mistyped", token_expiry="soon")
     expiries.record(db, {"db": Issued(in_days(29), in_days(20))})
 
-    items = client_for(ctx).get("/attention").json()["expiring"]["items"]
+    items = attention.read(db, None).expiring.items
 
-    assert [(item["kind"], item["host"], item["command"].split()[-1]) for item in items] == [
+    assert [(item.kind, item.host, item.command.split()[-1]) for item in items] == [
         ("node_token", "a", "site.yml"),
         ("authority", None, "rotate-secrets.yml"),
         ("certificate", "db", "site.yml"),

@@ -5,7 +5,6 @@ import pytest
 from fleet.services.monitoring import attention
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.tasks import maintenance, steps
-from tests.support.api.api_client import ADMIN, client_for
 from tests.support.databases import time_travel
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.maintenance_steps import advance, bring_back, n1, site, start_n1
@@ -19,11 +18,11 @@ __all__ = ["site", "site_on_emptied_ledger"]
 
 def trouble_after(site: Outage, minutes: int) -> str | None:
     with time_travel.ago(site.db, -60 * minutes):
-        found = client_for(site.context, lambda: ADMIN).get("/attention").json()["maintenance"]
+        found = attention.read(site.db, None).maintenance
         (gauge,) = [one for one in Gauges(site.db).collect() if one.name == "scheduler_maintenance_trouble"]
         assert attention.read(site.db, "shop").maintenance is None
-    assert [sample.labels["cause"] for sample in gauge.samples] == ([found["cause"]] if found else [])
-    return found and f"{found['cause']}: {found['why']}"
+    assert [sample.labels["cause"] for sample in gauge.samples] == ([found.cause] if found else [])
+    return found and f"{found.cause}: {found.why}"
 
 
 def test_maintenance_without_a_finished_node_is_listed_for_a_day(site):

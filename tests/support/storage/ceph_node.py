@@ -61,8 +61,10 @@ class CephNode:
     def shown(self, node: str = NODE) -> Any:
         return self.caller.request("GET", f"/nodes/{node}")
 
-    def needing_attention(self) -> Any:
-        return self.caller.request("GET", "/attention")["halted_guests"]
+    def halted_guests(self) -> list[str]:
+        """Return the sentences of their conditions."""
+        conditions = self.caller.request("GET", "/attention")["conditions"]
+        return [condition["sentence"] for condition in conditions if condition["kind"] == "guest_halted"]
 
     def images_of(self, *parts: str) -> list[str]:
         """Return the RBD images that have any of these parts in their names."""

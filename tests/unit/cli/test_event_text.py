@@ -19,7 +19,7 @@ from fleet.client import Client
 
 
 def an_event(at: str, message: str, **payload: Any) -> dict[str, Any]:
-    return {"at": at, "level": "info", "message": message, "payload": payload, "routine": False}
+    return {"at": at, "level": "info", "message": message, "payload": payload}
 
 
 @pytest.mark.parametrize("older", [False, True])
@@ -74,7 +74,8 @@ def test_terminal_gets_sentences_without_routine_events(
         an_event(at, "instance move settled", from_node_id=1, to_node_id=2) | {"routine": True},
         an_event(at, "instance stop requested", by="system/ops"),
     ]
-    monkeypatch.setattr(Client, "get", lambda *_, **_query: {"items": newest_first})
+    items = [{"routine": False} | event for event in newest_first]
+    monkeypatch.setattr(Client, "get", lambda *_, **_query: {"items": items})
     monkeypatch.setattr(output, "terminal_width", lambda _stream: 80)
     cli = CliContext(Output(OutputFormat.HUMAN), "http://unused.invalid", "system", None, {"FLEET_KEY": "unused"})
 

@@ -1,5 +1,6 @@
 """`/status`. Admin only."""
 
+from dataclasses import replace
 from typing import Final
 
 from anyio import CapacityLimiter
@@ -9,17 +10,18 @@ from pydantic import Field
 
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.read_only import reads_only
-from fleet.api.routers.attention import ConditionAnswer, Expiries
+from fleet.api.routers.attention import ConditionAnswer
 from fleet.api.routing import make_router
-from fleet.api.schemas import ResponseModel
+from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing, of_servers
-from fleet.services.monitoring import attention
+from fleet.services.monitoring import attention, expiring
 from fleet.services.monitoring.status.check import Subject
 from fleet.services.monitoring.status.guest_backups import GuestBackupsReader
 from fleet.services.monitoring.status.report import StatusReader
 
 router = make_router("nodes", "/status")
+EXPIRIES_SHOWN_MAX: Final = 3
 _reports: Final = CapacityLimiter(1)  # a separate thread, because it waits for dead hosts and for this API's /readyz
 
 
@@ -46,13 +48,25 @@ class GuestBackupsAnswer(ResponseModel):
     covered: int
 
 
+class ExpiryAnswer(ResponseModel):
+    kind: expiring.Kind = Field(description="`api_certificate`: the one that the answering API has loaded")
+    host: str | None = Field(description="null for an authority")
+    expires_at: Timestamp
+    command: str = Field(description="Renews it, if the playbooks manage it")
+
+
+class Expiries(ResponseModel):
+    items: list[ExpiryAnswer]
+    total: int
+
+
 class StatusAnswer(ResponseModel):
     conditions: list[ConditionAnswer] = Field(description="As in `GET /attention`; they do not change the answer")
     unknown: list[attention.Unknown] = Field(description="The subjects of which there may be more conditions")
     can_lose_host: bool = Field(description="Whether all checks are `ok`")
     checks: list[StatusCheckAnswer]
     guests: GuestBackupsAnswer = Field(description="Their snapshots; this does not change the answer")
-    expiring: Expiries = Field(description="As in `GET /attention`; it does not change the answer")
+    expiring: Expiries = Field(description="Certificates and node tokens with under 30 days left")
 
 
 @router.get("", operation_id="status_show")
@@ -67,11 +81,11 @@ def _answer(ctx: Context, reader: StatusReader, guest_backups: GuestBackupsReade
     status = reader.read()
     stalls = of_servers.stalls(status.database_states)
     conditions = listing.current(ctx.database, status.troubles, is_admin=True, unstored=stalls)
-    troubles = attention.shortened(status.troubles)
+    expiries = status.troubles.expiring
     return StatusAnswer.of(
         status,
         conditions=conditions,
-        unknown=troubles.unknown,
-        expiring=troubles.expiring,
+        unknown=status.troubles.unknown,
+        expiring=replace(expiries, items=expiries.items[:EXPIRIES_SHOWN_MAX]),
         guests=guest_backups.read(),
     )

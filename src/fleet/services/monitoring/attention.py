@@ -1,8 +1,8 @@
 """The facts that need attention now, for the admin or for one namespace. `services/conditions` puts them into words."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, fields, replace
-from typing import Any, Final, Literal
+from dataclasses import dataclass
+from typing import Final, Literal
 
 from fleet.ledger.backup import history as backup_history
 from fleet.ledger.checks import duplicate_addresses, troubles
@@ -36,7 +36,6 @@ from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
 from fleet.services.monitoring.node_troubles import NodeTroubles
 from fleet.services.operations.kinds import KINDS
 
-SHOWN_MAX: Final = 3  # in the fields of `GET /attention` that have one subject
 BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
 RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
 
@@ -65,7 +64,6 @@ class Attention:
     instances_on_missing_nodes: Excerpt[NamedInstance]
     halted_guests: Excerpt[HaltedGuest]
     maintenance: MaintenanceTrouble | None
-    failed_operations: Excerpt[Failure]
     own_failures: Excerpt[Failure]  # those of operations that fleet began by itself
     requested_failures: Excerpt[Failure]  # the others
     exceeded_limits: Excerpt[ExceededLimit]
@@ -119,7 +117,6 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         instances_on_missing_nodes=stranded,
         halted_guests=guests.seen_by(namespace) if guests else Excerpt(),
         maintenance=maintenance_troubles.find(db) if is_admin else None,
-        failed_operations=excerpt_of(failures.uuids),
         own_failures=excerpt_of(own),
         requested_failures=excerpt_of(requested),
         exceeded_limits=exceeded_limits.read(db, namespace),
@@ -131,15 +128,6 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         is_reconciler_silent=is_reconciler_silent,
         unknown=unknown,
     )
-
-
-def shortened(attention: Attention) -> Attention:
-    excerpts: dict[str, Any] = {}
-    for field in fields(attention):
-        value = getattr(attention, field.name)
-        if isinstance(value, Excerpt):
-            excerpts[field.name] = Excerpt(value.items[:SHOWN_MAX], value.total)
-    return replace(attention, **excerpts)
 
 
 def _described(db: Database, uuids: Sequence[str], *, is_admin: bool) -> dict[str, Failure]:
