@@ -16,6 +16,7 @@ from uuid import uuid4
 from typer import Argument, Context, Exit, Option
 
 from fleet.cli.audit_text import AuditOptions, print_audit
+from fleet.cli.commands import ledger_upgrade
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion import instance_option, node_option
@@ -95,20 +96,10 @@ def get_config(cli: CliContext, key: Annotated[str | None, KEY] = None, config: 
             cli.output.record(cluster_config.shown(cluster_config.get(database, key)))
 
 
-@app.command()
-def migrate_db(cli: CliContext, config: Config = None) -> None:
-    """Upgrade the database to this version's schema. Safe to repeat. Warns of guests that share a MAC address."""
-    from fleet.ledger.checks import address_list
-    from fleet.ledger.db import migrate
-
-    with open_database(config, any_format=True) as database:
-        before = migrate.current(database)
-        if before is not None and before < migrate.head() and database.is_galera():
-            note("on Galera, the whole ledger waits while a table changes; guests keep running")
-        migrate.migrate(database)
-        for duplicate in address_list.complete(database):
-            warn(f"{duplicate}; on one network they disturb each other, so replace one of them with a fork")
-        cli.output.record({"before": before, "after": migrate.current(database)})
+app.command()(ledger_upgrade.migrate_db)
+app.command()(ledger_upgrade.upgrade_ledger)
+app.command()(ledger_upgrade.check_rollback)
+app.command()(ledger_upgrade.roll_back_ledger)
 
 
 @app.command()

@@ -24,17 +24,21 @@ SMALL_TRANSACTIONS: Final = "--no-autocommit=0"
 SANDBOX_COMMAND: Final = re.compile(rb"/\*M?!999999\\- enable the sandbox mode \*/")
 
 
-def write(db: Database, target: IO[bytes]) -> None:
-    with _running(_primary(db), "mariadb-dump", *DUMP_OPTIONS, SMALL_TRANSACTIONS) as process:
+def write(db: Database, target: IO[bytes], *, omitted_table: str | None = None) -> None:
+    url = _primary(db)
+    omissions = [f"--ignore-table={url.database}.{omitted_table}"] if omitted_table else []
+    with _running(url, "mariadb-dump", *DUMP_OPTIONS, SMALL_TRANSACTIONS, *omissions) as process:
         assert process.stdout is not None
         shutil.copyfileobj(process.stdout, target)
 
 
-def load(db: Database, source: IO[bytes]) -> None:
+def load(db: Database, source: IO[bytes], *, kept_table: str | None = None) -> None:
     """Replace all tables. One that the dump lacks must go too: it belongs to a later format."""
     url = _primary(db)
     with db.read() as conn:
-        tables = [conn.dialect.identifier_preparer.quote(name) for name in inspect(conn).get_table_names()]
+        names = [name for name in inspect(conn).get_table_names() if name != kept_table]
+        names.sort(key=lambda name: name != "alembic_version")  # without it, no daemon starts on the rest
+        tables = [conn.dialect.identifier_preparer.quote(name) for name in names]
     # If the client ends early, its own message says why. Binary mode turns off its commands, such as `system`.
     with _running(url, "mariadb", "--binary-mode") as process, suppress(BrokenPipeError):
         assert process.stdin is not None

@@ -18,6 +18,9 @@ TABLE_CREATED = Sql("""
     SELECT UNIX_TIMESTAMP(CREATE_TIME) * 1000000 FROM information_schema.TABLES
     WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'summaries'
 """)
+# These two use only columns that every format has.
+STAMPED_AT = Sql(f"SELECT updated_at FROM summaries WHERE name = '{Subject.STAMP}'")
+RENEW = Sql(f"UPDATE summaries SET updated_at = {{now}} WHERE name = '{Subject.STAMP}'")
 
 
 class Stamp(NamedTuple):
@@ -42,6 +45,19 @@ def read(db: Database) -> Stamp:
 def stamp(db: Database) -> None:
     body = {"table_created_at_us": table_created_at_us(db)}
     db.unit(lambda conn: summaries.store(conn, Subject.STAMP, body))
+
+
+def looks_loaded(db: Database) -> bool:
+    """For a ledger of any format."""
+    created_at_us = table_created_at_us(db)
+    stamped_at_us = None if created_at_us is None else STAMPED_AT.scalar(db)
+    return stamped_at_us is not None and bool(created_at_us > stamped_at_us)
+
+
+def vouch(db: Database) -> None:
+    """Say that the ledger lacks no write, although a revision or a rollback has made the stamp's table anew."""
+    if looks_loaded(db):
+        db.unit(RENEW.run)
 
 
 def table_created_at_us(db: Database) -> int | None:

@@ -876,3 +876,18 @@ table(
     column("results", JSON, null=True),  # NULL until the host has answered
     since=32,
 )
+
+table(
+    "upgrades",  # one row; see `upgrades/record.py`
+    column("id", Integer, primary_key=True, autoincrement=False),
+    column("record", JSON),
+    since=37,
+)
+
+table(
+    "upgrade_digests",  # see `upgrades/changes.py`
+    column("table_name", String(64), primary_key=True),
+    column("chunk", Integer, primary_key=True, autoincrement=False),
+    column("digests", JSON),
+    since=37,
+)

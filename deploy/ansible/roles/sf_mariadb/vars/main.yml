@@ -114,4 +114,6 @@ sf_mariadb_table_grants:
   summaries: {api: [SELECT], reconciler: *no_delete}
   task_moves: {api: *no_delete, reconciler: *all}
   tasks: {api: *no_delete, reconciler: *all}
+  upgrade_digests: {api: [], reconciler: []}
+  upgrades: {api: [], reconciler: []}
   writer_slots: {api: *no_delete, reconciler: *no_delete}
