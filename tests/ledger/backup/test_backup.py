@@ -17,19 +17,16 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import FleetError
 from fleet.services.audit import backups
-from tests.provision import MARIADB_DUMP, required
 from tests.servers import fresh_database, wait_until
 from tests.support.databases import time_travel
+from tests.support.ledger.upgrades import use_dump_programs
 
 pytestmark = pytest.mark.system
 
 
 @pytest.fixture
 def ledger(mariadb_url, tmp_path, monkeypatch):
-    program = required(MARIADB_DUMP)
-    for name, value in program.environment().items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.setenv("PATH", str(program.path.parent), prepend=os.pathsep)
+    use_dump_programs(monkeypatch)
     (tmp_path / "key").write_text("secret")
     with closing(Database(mariadb_url, pool_size=2)) as database:
         migrate.migrate(database)

@@ -144,7 +144,7 @@ _SUBJECTS: Final = {
 def by_table() -> dict[str, Subject]:
     others = {table: Subject(kind=f"row of {table}") for table in sorted(metadata.tables.keys() - _SUBJECTS.keys())}
     subjects = _SUBJECTS | others
-    return {table: subject for table, subject in subjects.items() if table in metadata.tables.keys() - NOT_COMPARED}
+    return {table: subject for table, subject in subjects.items() if table not in NOT_COMPARED}
 
 
 def compared_columns(table: str, subject: Subject) -> list[str]:

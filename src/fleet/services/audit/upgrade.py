@@ -55,7 +55,9 @@ def latest_activity(upgrade: Upgrade) -> dict[str, int]:
     return dict(upgrade.activity_at_end or upgrade.activity_at_backup)
 
 
-def back_up(db: Database, folder: Path, host: ControlHost, *, from_version: str | None, now: datetime) -> Upgrade | None:
+def back_up(
+    db: Database, folder: Path, host: ControlHost, *, from_version: str | None, now: datetime
+) -> Upgrade | None:
     """Record the upgrade with its backup, unless that is done. None: there is nothing to upgrade. `now` is in UTC."""
     with migrate.migration_lock(db) as require_lock:
         upgrade = last_upgrade(db)
