@@ -1,23 +1,23 @@
-"""The daemons of an earlier release, from its wheel, which a test replaces one by one."""
+"""The daemons of an earlier release, from its wheel, which a test upgrades and rolls back."""
 
+import signal
 import subprocess
-import sys
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import httpx
 import pytest
 
 from fleet.ledger.db import migrate
-from tests.compat.api_responses import answers, login
 from tests.servers import HOST
-from tests.support.api.served import clean_environment
+from tests.support.api.served import Ended, clean_environment
 from tests.support.ledger.fleet_setup import rows
+from tests.support.programs import releases
 from tests.support.programs.forked_daemons import ForkedDaemon
 from tests.support.programs.releases import installed
 from tests.support.rigs.api_load import Api, wait_for, wait_until_all_is_done
-from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
+from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 
 class Release(NamedTuple):
@@ -40,6 +40,9 @@ MIGRATION_POINTS = (
     "worker_after_hypervisor_receive",
     "worker_before_hypervisor_receive",
 )
+SNAPSHOT_POINT = "worker_before_settle_snapshot_commit"
+CREATE_POINT = "worker_after_hypervisor_create"
+POINTS = (*MIGRATION_POINTS, SNAPSHOT_POINT, CREATE_POINT)
 NODES = ("n1", "n2")
 SETTINGS = {"SCHEDULER_TARGET_LOAD": 0, "SCHEDULER_CACHE_TIMEOUT": 0, "NODE_METRICS_MAX_AGE_SECONDS": 900}
 
@@ -53,10 +56,10 @@ class Installation:
         self.tokens: dict[str, Path] = {}
         wheel = installed(release.commit) or pytest.skip(f"the old wheel needs the history with {release.commit}")
         self.old = {"PYTHONPATH": str(wheel), "PYTHONSAFEPATH": "1"}
-        self.run_old("fleet.cli.app", "ctl", "migrate-db")
+        self._old_program = releases.Release(release.name, wheel)
+        self.old_ctl("migrate-db")
         assert migrate.current(rig.db) == release.revision
-        for point in MIGRATION_POINTS:
-            self.let_pass(point)
+        self.let_pass(*POINTS)
         rig.environment |= self.old
         self.api = stack.enter_context(closing(Api(rig, wait=False)))
         rig.environment = {key: value for key, value in rig.environment.items() if key not in self.old}
@@ -70,24 +73,53 @@ class Installation:
             self.call("POST", "/nodes", name=node, backend="simulated", **limits)
             if self.release.has_node_tokens:
                 self.issue_token(node)
-        self.restart("resources", "reconciler", *NODES, **self.old)
+        self.start("resources", *NODES, "reconciler", **self.old)
         self.wait_for_rows("SELECT 1 FROM nodes WHERE state = 'active'", len(NODES))
 
-    def run_old(self, module: str, *arguments: str) -> str:
-        command = [sys.executable, "-c", f"from {module} import main; raise SystemExit(main())", *arguments]
-        environment = clean_environment() | self.rig.environment | self.old
-        return subprocess.check_output(command, env=environment, text=True, timeout=WAIT_SECONDS_MAX)
+    def ctl(self, *arguments: str) -> Ended:
+        return self._run(releases.TODAY, arguments)
 
-    def stop(self, name: str) -> None:
-        if process := self.daemons.pop(name, None):
+    def old_ctl(self, *arguments: str) -> Any:
+        ended = self._run(self._old_program, arguments)
+        assert ended.code == 0, ended
+        return ended.json
+
+    def _run(self, program: releases.Release, arguments: tuple[str, ...]) -> Ended:
+        command = program.cli("--json", "ctl", *arguments)
+        environment = clean_environment() | self.rig.environment
+        ended = subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=WAIT_SECONDS_MAX, check=False
+        )
+        return Ended(ended.returncode, ended.stdout, ended.stderr)
+
+    def stop_all(self) -> None:
+        """In the order of the playbooks. A worker is killed, because one that is held at a point would not end."""
+        for name in ("reconciler", *NODES, "resources", "api"):
+            process = self.daemons.pop(name)
             assert process.poll() is None, self.rig.logs()
-            process.terminate()
+            process.send_signal(signal.SIGKILL if name in NODES else signal.SIGTERM)
             process.wait(WAIT_SECONDS_MAX)
+        self.let_pass(*POINTS)
 
-    def restart(self, *names: str, **environment: str) -> None:
+    def start_all(self, **environment: str) -> None:
+        self.start("api", **environment)
+        self.api.client(new_token=True)
+        self.start("resources", *NODES, "reconciler", **environment)
+
+    def upgrade_ledger(self) -> str:
+        """Return the backup."""
+        ended = self.ctl("upgrade-ledger", str(self.rig.folder / "backups"), "--from-version", self.release.name)
+        assert ended.code == 0, ended
+        return str(ended.json["archive"])
+
+    def roll_back_ledger(self, archive: str) -> Any:
+        ended = self.ctl("roll-back-ledger", archive, "--daemons-stopped")
+        assert ended.code == 0, ended
+        return ended.json
+
+    def start(self, *names: str, **environment: str) -> None:
         """A node's name means its worker."""
         for name in names:
-            self.stop(name)
             if name in NODES:
                 self.daemons[name] = self._start_worker(name, environment)
             elif name == "resources":
@@ -104,7 +136,7 @@ class Installation:
             own["FLEET_API_URL"] = f"http://{HOST}:{self.api.port}"
             own["FLEET_NODE_TOKEN_FILE"] = str(self.tokens[node])
             del self.rig.environment["FLEET_DATABASE_URL"]
-        pauses = ",".join(f"{point}:pause" for point in MIGRATION_POINTS)
+        pauses = ",".join(f"{point}:pause" for point in POINTS)
         worker = self.rig.start("worker", "--lease-seconds", "10", faults=pauses, more=own)
         self.rig.environment = shared
         return worker
@@ -115,28 +147,23 @@ class Installation:
         self.tokens[node].touch(0o600)
         self.tokens[node].write_text(self.call("POST", f"/nodes/{node}/token")["token"])
 
-    def upgrade_node(self, node: str) -> None:
-        if node not in self.tokens:
-            self.issue_token(node)
-        self.restart(node)
-
-    def migrate_until(self, point: str, uuid: str, node: str) -> str:
-        """Begin a migration, and wait until a worker is held at the point. Return the operation's id."""
+    def hold(self, point: str, request: Callable[[], object]) -> None:
+        """Make the request, and wait until a worker is held at the point."""
         (self.rig.markers / f"{point}.go").unlink()
         (self.rig.markers / point).unlink(missing_ok=True)
-        operation = self.call("POST", f"/instances/{uuid}/migrate", node=node)["operation_id"]
+        request()
         wait_for(self.rig, (self.rig.markers / point).exists, what=f"a worker reaches {point}")
-        return operation
 
     def let_pass(self, *points: str) -> None:
         for point in points:
             (self.rig.markers / f"{point}.go").touch()
 
-    def assert_all_run_on(self, node: str, *uuids: str) -> None:
-        wait_until_all_is_done(self.rig)
-        for uuid in uuids:
-            assert_made_once(self.rig, uuid)
-            assert self.rig.instance(uuid).node == node
+    def assert_guests(self, by_node: dict[str, list[str]]) -> None:
+        """Ask the running API, because today's code cannot read the ledger of the old release."""
+        for node, uuids in by_node.items():
+            for uuid in uuids:
+                shown = self.call("GET", f"/instances/{uuid}")
+                assert (shown["state"], shown["node"], self.rig.homes(uuid)) == ("running", node, [node])
 
     def call(self, method: str, path: str, /, **body: Any) -> Any:
         answer = self.api.client().call(method, path, body or None)
@@ -148,32 +175,12 @@ class Installation:
         self.call(method, path, **body)
         wait_until_all_is_done(self.rig)
 
-    def failing_reads(self) -> list[str]:
-        """Call each GET route of the running release, for each object."""
-        responses: list[httpx.Response] = []
-        url = f"http://{HOST}:{self.api.port}"
-        with httpx.Client(
-            base_url=url, timeout=WAIT_SECONDS_MAX, event_hooks={"response": [responses.append]}
-        ) as client:
-            token = login(client, "system", (self.rig.folder / "admin.key").read_text().strip()).json()["token"]
-            client.headers["Authorization"] = f"Bearer {token}"
-            for deleted in answers(client)["/instances?state=deleted"]["items"]:
-                client.get(f"/instances/{deleted['uuid']}")
-            client.get("/metrics")
-        return [f"{one.url.path}: {one.text}" for one in responses if one.status_code not in {200, 404}]
-
     def create(self, name: str, node: str, **fields: Any) -> str:
         fields = {"cpus": 1, "memory_mb": 256, "disk_gb": 1, "placement": {"node": node}} | fields
         return self.call("POST", "/instances", name=name, **fields)["uuid"]
 
     def wait_for_rows(self, query: str, count: int = 1) -> None:
         wait_for(self.rig, lambda: len(rows(self.rig.db, query)) >= count, what=query)
-
-    def keeps_working(self) -> None:
-        """Wait until both nodes have finished further creates and deletes."""
-        since = rows(self.rig.db, "SELECT {now} AS at")[0]["at"]
-        done = f"SELECT 1 FROM operations WHERE state = 'done' AND created_at > {since}"
-        self.wait_for_rows(f"{done} GROUP BY node_id, kind", 2 * len(NODES))
 
 
 def from_releases(*releases: Release, soak: tuple[Release, ...] = ()) -> pytest.MarkDecorator:

@@ -8,8 +8,8 @@ from typing import Final
 
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.request import PlacementRequest
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 INTERFACES: Final = "interfaces"
 USER_MAC: Final = "user_mac"

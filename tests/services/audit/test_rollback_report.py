@@ -68,6 +68,7 @@ def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, 
     execute(site.db, "UPDATE disk_snapshots SET state = 'ready' WHERE uuid = :uuid", uuid=uuid)
     noted = rows(site.db, RUNNING)[0]["uuid"]
     execute(site.db, "UPDATE instances SET request = JSON_SET(request, '$.notes', 'hi') WHERE uuid = :id", id=noted)
+    execute(site.db, "UPDATE instances SET guest = JSON_OBJECT('machine', 'q35') WHERE uuid = :id", id=noted)
     execute(site.db, "UPDATE images SET id = 'new' WHERE id = (SELECT MIN(id) FROM images WHERE removed_at IS NULL)")
     assert "missing or damaged" in json.dumps(site.ctl("check-rollback").json["unreadable"])
     folder = site.folder / "snapshots" / uuid

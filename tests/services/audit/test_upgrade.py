@@ -238,7 +238,7 @@ def test_ledger_looks_restored_after_upgrade_and_rollback_only_if_it_did_before(
     def wait_for_next_second():
         """MariaDB has the age of a table in whole seconds."""
         second = now_us(site.db) // time_travel.SECOND_US
-        wait_until(lambda: now_us(site.db) // time_travel.SECOND_US > second, what="the next second")
+        wait_until(lambda: now_us(site.db) // time_travel.SECOND_US > second, seconds=10, what="the next second")
 
     site.load()
     stamp = """REPLACE INTO summaries VALUES ('stamp', '{{"table_created_at_us": 1}}', {now} - :age_us)"""

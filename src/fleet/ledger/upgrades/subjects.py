@@ -38,7 +38,7 @@ class Subject:
 NOT_COMPARED: Final = frozenset(
     {
         # samples, and what the nodes report
-        *("node_metrics", "node_load", "node_gpus", "node_gpu_pools", "pool_identities", "snapshot_hosts"),
+        *("node_metrics", "node_load", "node_gpus", "pool_identities", "snapshot_hosts"),
         # derived from rows that are compared
         *("charges", "cluster_capacity", "scheduler_node_capacity", "storages", "node_labels", "rule_watches"),
         *("instance_tags", "instance_addresses", "shared_addresses", "instance_discs", "task_moves"),
@@ -55,7 +55,6 @@ _COUNTERS: Final = (
     *(f"used_{name}" for name in (*DIMENSIONS, "resources")),
     *(f"exclusive_{name}" for name in EXCLUSIVE_DIMENSIONS),
 )
-_KEY: Final = Subject(kind="key", effects={Difference.REMOVED: "it is valid again; delete it again"})
 _SUBJECTS: Final = {
     "instances": Subject(
         kind="instance",
@@ -128,8 +127,7 @@ _SUBJECTS: Final = {
     ),
     "maintenance_nodes": Subject(kind="node in maintenance"),
     "namespaces": Subject(kind="namespace", where="deleted_at IS NULL"),
-    "namespace_keys": _KEY,
-    "read_only_keys": _KEY,
+    "namespace_keys": Subject(kind="key", effects={Difference.REMOVED: "it is valid again; delete it again"}),
     "namespace_quotas": Subject(kind="quota", ignored=_COUNTERS),
     "namespace_claims": Subject(
         kind="claim", names=("namespace",), where="coverage_state = 'active'", ignored=(*_COUNTERS, "folded")

@@ -28,6 +28,7 @@ REQUEST_FIELDS: Final = {
 }
 MANIFEST_FORMATS: Final = {1: "r0017", 2: "r0022", 3: "r0035", 4: "r0035"}
 TODAYS_GUESTS_SINCE: Final = "r0035"  # stored(0.4.0): it knows neither today's seeds nor today's filters
+SIMULATED_NODES_SINCE: Final = "r0027"  # stored(0.3.0): it refuses the newer fields in such a node's file
 SAFEGUARDS_SINCE: Final = "r0027"  # stored(0.3.0): it lacks the rules of docs/adr/0045, and those of Galera
 
 
@@ -66,6 +67,9 @@ def _problems_of_instance(db: Database, row: RowChange, ledger_format: str) -> I
     unknown = ", ".join(sorted(newer_fields.intersection(instance.request)))
     if unknown:
         yield f"the earlier release does not know {unknown}; the guest runs on, but a rebuild may skip it"
+    is_simulated = instance.node is not None and not instance.guest and not instance.external
+    if is_simulated and ledger_format < SIMULATED_NODES_SINCE:
+        yield f"if node {instance.node} is simulated, the earlier release cannot read the file with its guests"
     if row.difference is Difference.ADDED:
         if instance.guest and ledger_format < TODAYS_GUESTS_SINCE:
             yield "a newer worker has made its guest; a move or a fork can change its network or its firmware"
