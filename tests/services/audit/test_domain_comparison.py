@@ -86,6 +86,19 @@ def test_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: 
     assert isinstance(create_instance(rig.context, "system", second), Refusal) is exists
 
 
+def test_domain_of_a_pending_instance_is_only_reported(rig: Rig) -> None:
+    """A restored ledger can be older than the admission of such an instance."""
+    rig.create("filler", disk_gb=600, **ON_N1)
+    waits = rig.accept("waits", disk_gb=600, wait_for_capacity_seconds=600, **ON_N1)
+    put(rig, "n1", replace(foreign("i"), uuid=waits.uuid, owned=True, state=DomainState.SHUT_OFF))
+
+    compare(rig)
+    compare(rig)
+
+    assert ledger_state(rig, waits.uuid) == ("pending", None, 0)
+    assert reported(rig) == [1, 0]
+
+
 @pytest.mark.parametrize("before", [(), ("n1",), ("n1", "n1")])
 def test_charge_follows_domain_that_was_moved_by_hand(rig: Rig, before: tuple[str, ...]) -> None:
     domain = put(rig, "n2", running(rig))

@@ -61,7 +61,7 @@ def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, re
 def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, domain: Domain, by: str = "") -> bool:
     """Record that an instance's domain is on this node. False: the instance changed in the meantime."""
     instance = instances.get(ctx.database, entry.uuid)
-    if instance is None:
+    if instance is None or instance.state is InstanceState.PENDING:  # only the wait queue admits a pending instance
         return False
     state = None if entry.state is InstanceState.DELETING else state_of(domain)
     payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
