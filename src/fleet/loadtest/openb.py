@@ -1,6 +1,5 @@
 """Read the CSV files of a trace in the openb format, also as spreadsheets and pandas save them."""
 
-import codecs
 import csv
 import difflib
 import io
@@ -13,6 +12,7 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError, ValidationInfo
 
+from fleet.cli.file_text import decode
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.client.errors import reason
@@ -180,11 +180,7 @@ def _check_unused_columns(path: Path, header: list[str], gpu_columns: tuple[str,
 
 def _table(path: Path, columns: list[str]) -> tuple[str, list[str], list[tuple[int, list[str]]]]:
     """Return the delimiter, the header and the numbered rows. The header is the row that names most `columns`."""
-    content = path.read_bytes()
-    try:
-        text = content.decode("utf-16" if content[:2] in {codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE} else "utf-8-sig")
-    except UnicodeDecodeError:
-        text = content.decode("cp1252")
+    text = decode(path.read_bytes())
     spellings = {name.replace("_", ""): name for name in columns}
 
     def split(delimiter: str) -> Iterator[tuple[int, list[str]]]:

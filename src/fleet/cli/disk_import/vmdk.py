@@ -12,6 +12,7 @@ from typing import Final
 
 from fleet.cli.disk_import import esxi_delta, sparse_vmdk
 from fleet.cli.disk_import.file_names import folded
+from fleet.cli.file_text import decode
 from fleet.model.units import MIB
 from fleet.storage.formats.boot_sector import SECTOR
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage
@@ -26,7 +27,6 @@ _PARENT_NAME: Final = re.compile(r'parentFileNameHint\s*=\s*"([^"]*)"', re.IGNOR
 _CONTENT_ID: Final = re.compile(r"^\s*(CID|parentCID)\s*=\s*([0-9a-fA-F]+)", re.MULTILINE)
 _UNSET_CONTENT_ID: Final = 0xFFFFFFFE  # of a new disk; the next value means that there is no parent
 _SPLIT_EXTENT: Final = re.compile(r'-[sf]\d{3,}\.vmdk"')
-_ENCODING: Final = re.compile(rb'encoding\s*=\s*"([\w-]+)"', re.IGNORECASE)
 _SETTING: Final = re.compile(r"[\w.]+\s*=.*")
 _EXTENT: Final = re.compile(
     r'(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE|VMFSSPARSE|SESPARSE)\s+"([^"]+)"(?:\s+(\d{1,15}))?'
@@ -57,7 +57,7 @@ def has_parent(path: Path) -> bool:
 
 
 def read_lineage(path: Path) -> Lineage:
-    text = _decoded(_descriptor_in(path, HEAD_BYTES))
+    text = decode(_descriptor_in(path, HEAD_BYTES))
     ids = {key: int(value, 16) for key, value in _CONTENT_ID.findall(text) if int(value, 16) < _UNSET_CONTENT_ID}
     hint = _PARENT_NAME.search(text)
     parent_name = PureWindowsPath(hint[1]).name if hint else None
@@ -89,7 +89,7 @@ def read_extents(descriptor: Path) -> tuple[Extent, ...]:
     content = _text(descriptor.read_bytes())
     _require_unencrypted(descriptor, content)
     extents = []
-    for number, line in enumerate(map(str.strip, _decoded(content).splitlines()), start=1):
+    for number, line in enumerate(map(str.strip, decode(content).splitlines()), start=1):
         if not line or line.startswith("#") or _SETTING.fullmatch(line):
             continue
         match = _EXTENT.fullmatch(line)
@@ -106,7 +106,7 @@ def read_extents(descriptor: Path) -> tuple[Extent, ...]:
         extents.append(_checked(extent))
     if not extents:
         raise BadImage(f"{descriptor} lists no extents; copy it again")
-    if _SPLIT_EXTENT.search(_decoded(content).strip().splitlines()[-1]):  # the disk database should follow
+    if _SPLIT_EXTENT.search(decode(content).strip().splitlines()[-1]):  # the disk database should follow
         raise BadImage(f"{descriptor} is truncated: it ends within its list of extents; copy it again")
     return tuple(extents)
 
@@ -114,7 +114,7 @@ def read_extents(descriptor: Path) -> tuple[Extent, ...]:
 def listed_bytes(descriptor: Path, name: str) -> int:
     """Return the length that a descriptor needs of a flat file; 0 if it does not list the file."""
     with descriptor.open("rb") as file:
-        listed = _EXTENT.findall(_decoded(_text(file.read(DESCRIPTOR_BYTES_MAX))))
+        listed = _EXTENT.findall(decode(_text(file.read(DESCRIPTOR_BYTES_MAX))))
     ends = [int(first_sector or 0) + int(sectors) for sectors, _, extent, first_sector in listed if extent == name]
     return max(ends, default=0) * SECTOR
 
@@ -151,22 +151,13 @@ def _text(padded: bytes) -> bytes:
     return padded.partition(b"\0")[0]
 
 
-def _decoded(content: bytes) -> str:
-    """VMware on Windows writes the names of extents in the code page that the descriptor declares."""
-    for encoding in (b"utf-8-sig", *_ENCODING.findall(content)):
-        try:
-            return content.decode(encoding.decode())
-        except (UnicodeError, LookupError):
-            continue
-    return os.fsdecode(content)
-
-
 def neighbour(descriptor: Path, name: str) -> Path:
     """Return the regular file of that name in the descriptor's own folder."""
     folder = descriptor.resolve().parent
     path = folder / name
     if path.parent == folder and not os.path.lexists(path):
-        spellings = [other for other in folder.iterdir() if folded(other.name) == folded(name)]
+        # A file that was copied from Windows may still have its name in that system's code page.
+        spellings = [other for other in folder.iterdir() if folded(decode(os.fsencode(other.name))) == folded(name)]
         path = spellings[0] if len(spellings) == 1 else path
     if path.parent != folder or path.is_symlink():
         problem = f"{descriptor} refers to {name}, which is a link or in another folder"

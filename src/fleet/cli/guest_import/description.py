@@ -1,9 +1,7 @@
-"""What all descriptions of guests share: their size limit, their encodings, and the forms of their values."""
+"""What all descriptions of guests share: their size limit, and the forms of their values."""
 
-import codecs
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 from fleet.cli.guest_import.source_guest import BadGuest, Span, System
@@ -13,15 +11,6 @@ from fleet.model.units import MIB
 BYTES_MAX: Final = 16 * MIB
 DEVICES_MAX: Final = 256  # of one kind
 
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-_DECLARED_ENCODING: Final = re.compile(rb"""encoding[ \t]{0,9}=[ \t]{0,9}["']?([\w-]{1,40})""", re.IGNORECASE)
-# Python has further codecs, some of which need quadratic time.
-_CHARACTER_SET: Final = re.compile(r"cp\d+|iso8859.*|shift_jis.*|euc_.*|gb.*|big5.*|koi8.*|mac-.*|tis-620")
 _WINDOWS: Final = re.compile(r"\bwin|longhorn|microsoft")
 _LINUX: Final = re.compile(
     r"linux|ubuntu|debian|rhel|red ?hat|cent ?os|suse|sles|fedora|oracle(?!.?solaris)|photon|coreos|rhcos|flatcar"
@@ -35,26 +24,6 @@ def read_bytes(span: Span, name: str) -> bytes:
     with span.path.open("rb") as file:
         file.seek(span.offset)
         return file.read(span.size_bytes)
-
-
-def decode(content: bytes) -> str:
-    """An editor that saves a file as UTF-8 leaves its declaration as it was, so UTF-8 comes first."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if content.startswith(mark):
-            return content.decode(encoding, errors="replace")
-    if content[1:4:2] == b"\0\0":
-        return content.decode("utf-16-le", errors="replace")
-    if content[0:3:2] == b"\0\0":
-        return content.decode("utf-16-be", errors="replace")
-    with suppress(UnicodeError):
-        return content.decode("utf-8-sig")
-    declared = _DECLARED_ENCODING.search(content)
-    if declared:
-        with suppress(LookupError):
-            codec = codecs.lookup(declared[1].decode().lower().replace("windows-31j", "cp932"))
-            if _CHARACTER_SET.fullmatch(codec.name):
-                return content.decode(codec.name, errors="replace")
-    return content.decode("cp1252", errors="replace")
 
 
 def numbered_lines(text: str) -> Iterator[tuple[int, str]]:

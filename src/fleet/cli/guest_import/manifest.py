@@ -8,6 +8,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from fleet.cli.disk_import.file_names import folded
+from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description, packed
 from fleet.cli.guest_import.ova import MEMBERS_MAX, Archive
 from fleet.cli.guest_import.own_folder import Package, quoted
@@ -32,7 +33,7 @@ def read_digests(package: Package, description_name: str) -> list[Digest] | None
         raise BadGuest(f"its manifest cannot be checked: {manifest.problem}")
     digests: dict[tuple[tuple[Span, ...], str], Digest] = {}
     span_count = 0
-    for number, line in description.numbered_lines(description.decode(description.read_bytes(manifest, quoted(name)))):
+    for number, line in description.numbered_lines(decode(description.read_bytes(manifest, quoted(name)))):
         match = _TAGGED.fullmatch(line) or _AS_SHA256SUM.fullmatch(line)
         if match is None or len(match["value"]) not in _ALGORITHM_BY_DIGITS:
             raise BadGuest(f"line {number} of {quoted(name)} is not a digest such as SHA256(FILE)= DIGITS")

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
+from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description, libvirt_domain, manifest, ovf, proxmox, safe_xml, vmx
 from fleet.cli.guest_import.ova import Archive
 from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, Package
@@ -78,7 +79,7 @@ def _read(path: Path, disk_files: Mapping[str, Path]) -> SourceGuest:
     if path.suffix.lower() == ".ova" and b"\0" in head:  # the oldest form of tar has no magic
         return _read_archive(path)
     span = Span(path.resolve(), 0, status.st_size)
-    text = description.decode(description.read_bytes(span, "it"))
+    text = decode(description.read_bytes(span, "it"))
     _, first_line = next(description.numbered_lines(text), (0, ""))
     if not first_line:
         raise BadGuest("it is empty")
@@ -96,7 +97,7 @@ def _read_archive(path: Path) -> SourceGuest:
     span = archive.find(archive.description_name)
     if isinstance(span, Unavailable):
         raise BadGuest(span.problem)
-    root = safe_xml.parse(description.decode(description.read_bytes(span, "its .ovf file")))
+    root = safe_xml.parse(decode(description.read_bytes(span, "its .ovf file")))
     guest = ovf.read_ovf(root, archive, archive.description_name)
     return _with_digests(guest, archive, archive.description_name, span)
 

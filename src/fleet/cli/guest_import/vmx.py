@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.cli.disk_import.file_names import folded
+from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description
 from fleet.cli.guest_import.description import is_true, whole_number
 from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, quoted
@@ -138,15 +139,7 @@ def _unquoted(written: str, line_number: int) -> str:
             raise BadGuest(f"line {line_number} lacks its closing quotation mark; copy the file again")
     else:
         value = written.partition("#")[0].strip()
-    return _ESCAPES.sub(lambda run: _unescaped(run[0]), value)
-
-
-def _unescaped(run: str) -> str:
-    content = bytes.fromhex(run.replace("|", ""))
-    try:
-        return content.decode()
-    except UnicodeError:
-        return content.decode("cp1252", errors="replace")
+    return _ESCAPES.sub(lambda run: decode(bytes.fromhex(run[0].replace("|", ""))), value)
 
 
 def _in_boot_order(drives: list[str], settings: _Settings) -> list[str]:
