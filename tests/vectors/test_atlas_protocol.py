@@ -12,7 +12,6 @@ from fleet.ledger.db.database import Database
 from fleet.model.admission import Admitted
 from fleet.placement.walk import BACKOFF_SECONDS
 from fleet.services.base.context import Context
-from fleet.services.scheduling import place
 from tests.support.databases.row_locks import open_transaction
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import ask
@@ -66,13 +65,6 @@ class Watched:
         self.ctx = replace(ctx, sleep=self.pauses.append, uniform=drawn)
 
 
-@pytest.fixture
-def in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the walk within its deadline however slow the machine is."""
-    monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
-
-
-@pytest.mark.usefixtures("in_time")
 def test_atlas_v22_three_attempts_on_locked_nodes_end_busy(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     ctx = placement_setup.context(maria)
     for name in ("a", "b", "c"):
@@ -91,7 +83,6 @@ def test_atlas_v22_three_attempts_on_locked_nodes_end_busy(maria: Database, monk
     assert fleet_setup.charged_to(maria) == {}
 
 
-@pytest.mark.usefixtures("in_time")
 def test_atlas_v24_decided_capacity_refusals_do_not_end_walk(db: Database) -> None:
     """The document stops after sixteen and calls the pool full although the next node fits."""
     ctx = placement_setup.context(db)

@@ -16,6 +16,7 @@ from fleet.placement.columns import Indexes
 
 ROUNDS_MAX: Final = 3
 DEADLINE_SECONDS: Final = 0.4  # for all tries, counted from the first decision
+TRIES_MIN: Final = 8  # even after the deadline, which a process that is short of CPU reaches without any contention
 BACKOFF_SECONDS: Final = 0.02  # longest pause before the second round; doubles for the third
 LOCK_PROBES_MAX: Final = 16  # tries per round that may find a locked row or a broken rule
 CAPACITY_REFUSALS_MAX: Final = 32  # per round; the last round has no limit
@@ -156,7 +157,7 @@ class Walk:
     def _try_nodes(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
         """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried.
 
-        The first node is tried even after the deadline, which a process that is short of CPU can reach without a try.
+        The first node is tried even after the deadline, so that no decision is made in vain.
         """
         probes_before = self._probes
         shuffled = False

@@ -16,6 +16,8 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.placement.walk import DEADLINE_SECONDS, TRIES_MIN
+from fleet.services.base.context import Context
 from fleet.services.operations.creation.create import Created, redirect
 from fleet.services.scheduling.place import Refusal
 from tests.support.ledger import fleet_setup
@@ -225,24 +227,34 @@ def test_create_is_not_redirected_if_cluster_strategy_is_uninstalled(db: Databas
     assert "'by-rack' of PLACEMENT_STRATEGY is not installed" in last_event.payload["message"]
 
 
-@pytest.mark.parametrize("first_node_fills", [False, True])
-def test_slow_process_tries_a_node_before_it_gives_up(maria: Database, first_node_fills: bool) -> None:
-    """The deadline passes before the first try, or while the walk reads a fresh view for its second attempt."""
-    db = maria  # SQLite has no deadline
-    ctx = context(db)
-    first = node(db, ctx, "x", cpus=4)
-    clock = ctx.elapsed
-    if first_node_fills:
-        pauses = []
+def slow(ctx: Context) -> Context:
+    """A process in which each reading of the clock comes after the walk's deadline."""
+    readings = itertools.count()
+    return replace(ctx, walk_seconds=DEADLINE_SECONDS, elapsed=lambda: ctx.elapsed() + next(readings))
 
-        def fill_and_add_node() -> None:
-            fleet_setup.admitted(db, ask(first, cpus=4))
-            node(db, ctx, "y", cpus=4)
 
-        now = clock()
-        slow = replace(overtaken(ctx, fill_and_add_node), sleep=pauses.append, elapsed=lambda: now + 60 * len(pauses))
-    else:
-        readings = itertools.count()
-        slow = replace(ctx, elapsed=lambda: clock() + next(readings))
+def fleet_that_fills(db: Database, nodes: int, filled: int) -> Context:
+    """The best `filled` nodes lose their room between the decision and the first try."""
+    ctx = context(db, placement_strategy="best-fit")
+    node_ids = [node(db, ctx, f"n{number:02}", cpus=4) for number in range(nodes)]  # equal, so ranked by name
 
-    assert created(slow).node == ("y" if first_node_fills else "x")
+    def fill() -> None:
+        for node_id in node_ids[:filled]:
+            fleet_setup.admitted(db, ask(node_id, cpus=4))
+
+    return overtaken(ctx, fill)
+
+
+@pytest.mark.parametrize("filled", [0, 1, TRIES_MIN - 1])
+def test_slow_process_goes_on_to_a_node_with_room(maria: Database, filled: int) -> None:
+    """SQLite has no deadline."""
+    made = created(slow(fleet_that_fills(maria, filled + 1, filled)))
+
+    assert made.node == f"n{filled:02}"
+    assert len(walk_of(maria, made.decision_id)) == filled
+
+
+def test_slow_process_gives_up_after_the_least_number_of_tries(maria: Database) -> None:
+    refusal = refused(create(slow(fleet_that_fills(maria, TRIES_MIN + 1, TRIES_MIN)), {}))
+
+    assert (refusal.code, refusal.extra["refused"]) == ("placement_busy", TRIES_MIN)

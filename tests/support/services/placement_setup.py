@@ -32,6 +32,7 @@ SMALL: Final[Mapping[str, Any]] = MappingProxyType({})
 Outcome = Created | Refusal
 
 ANY_NODE = Sql("SELECT id FROM nodes LIMIT 1")
+WALK_SECONDS = 60.0  # so that the outcome of a walk does not depend on the speed of the machine
 PRESET = Insert("REPLACE INTO config (name, value, updated_at, updated_by) VALUES (:name, :value, {now}, '')")
 
 
@@ -57,7 +58,8 @@ def _preset(conn: Connection, values: Mapping[str, str]) -> None:
 
 def process(db: Database) -> Context:
     """A further process on a ledger that is configured already."""
-    return bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
+    ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
+    return replace(ctx, walk_seconds=WALK_SECONDS)
 
 
 def node(

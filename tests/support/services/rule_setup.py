@@ -22,14 +22,12 @@ from fleet.services.scheduling import place
 from fleet.services.scheduling.place import Refusal
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
-from tests.support.services.placement_setup import Outcome, create, process
+from tests.support.services.placement_setup import WALK_SECONDS, Outcome, create, process
 
 MEET_SECONDS_MAX = 60
 """Only a hung racer causes this timeout: a finished racer releases the others."""
 ANSWER_SECONDS_MAX = 120
 BUSY_SECONDS_MAX = 60
-WALK_SECONDS = 60.0
-"""The deadline of one walk: races test ordering, not the speed of this machine."""
 
 
 def apart(role: str, *, within: str | None = None) -> dict[str, Any]:
@@ -62,12 +60,13 @@ def creating(body: Mapping[str, Any]) -> Callable[[Context, int], Outcome]:
 class Racers:
     """Processes that decide on the same fleet before any of them admits; each has connections and caches of its own."""
 
-    def __init__(self, url: str, size: int) -> None:
+    def __init__(self, url: str, size: int, walk_seconds: float) -> None:
         self.size = size
         self._meet = threading.Barrier(size)
         self._databases = [Database(url, pool_size=3) for _ in range(size)]
         self._decided: list[bool] = [False] * size
-        self.contexts = [self._overtaken(at, process(db)) for at, db in enumerate(self._databases)]
+        contexts = [replace(process(db), walk_seconds=walk_seconds) for db in self._databases]
+        self.contexts = [self._overtaken(at, ctx) for at, ctx in enumerate(contexts)]
 
     def _overtaken(self, at: int, ctx: Context) -> Context:
         def fault(point: str) -> None:
@@ -111,11 +110,9 @@ class Racers:
 
 @contextlib.contextmanager
 def racing(url: str, size: int, *, walk_seconds: float = WALK_SECONDS) -> Iterator[Racers]:
-    racers = Racers(url, size)
+    racers = Racers(url, size, walk_seconds)
     try:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(place, "DEADLINE_SECONDS", walk_seconds)
-            yield racers
+        yield racers
     finally:
         racers.close()
 

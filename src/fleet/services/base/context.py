@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
+from fleet.placement.walk import DEADLINE_SECONDS
 from fleet.queue.console import ConsoleChannel, SessionKind
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.configuration import Configuration
@@ -42,6 +43,7 @@ class Context:
     sleep: Callable[[float], None]
     uniform: Callable[[float, float], float]
     version: str
+    walk_seconds: float = DEADLINE_SECONDS
     last_resorts: Collection[str] = ()  # cordoned nodes that count as open; only an evacuation sets them
     cpu_budget: CpuBudget = field(default_factory=CpuBudget)  # limits the search for remedies
     decided: Callable[[float, str], None] = lambda _seconds, _outcome: None  # observes each decision

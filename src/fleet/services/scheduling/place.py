@@ -29,7 +29,7 @@ from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.query import on_other_networks
 from fleet.placement.stage import shuffle_window
-from fleet.placement.walk import DEADLINE_SECONDS, Refresh, Walk
+from fleet.placement.walk import TRIES_MIN, Refresh, Walk
 from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
 from fleet.services.scheduling import over_claim, walk_events
@@ -156,9 +156,10 @@ def _walk(
     is_fork = decided.trace.query.is_fork
     vetoes_before = len(history.vetoes)
     # The deadline bounds lock contention, so it starts now. SQLite has no row locks; it waits for the file's lock.
-    deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + DEADLINE_SECONDS
+    deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + ctx.walk_seconds
+    tries = 0
     walk = Walk(
-        late=lambda: ctx.elapsed() >= deadline,
+        late=lambda: tries >= TRIES_MIN and ctx.elapsed() >= deadline,
         draw=lambda count, *_event: [ctx.uniform(0, 1) for _ in range(count)],
         only_here=is_fork,
         window=shuffle_window(decided.decision.strategy),
@@ -184,6 +185,7 @@ def _walk(
             if history.network_changes > NETWORK_CHANGES_MAX:
                 raise
             return decide_again(fresh_since=ctx.elapsed())
+        tries += 1
         deadline += attempt.planning_seconds
         match attempt.outcome:
             case Admitted() | AlreadyPlaced():

@@ -11,7 +11,7 @@ from fleet.model.storage_pools import pool_of
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.explain.explanation import counted
-from fleet.placement.walk import DEADLINE_SECONDS, Walk
+from fleet.placement.walk import Walk
 
 REFUSED: Final = "schedule candidate refused by capacity guard"
 DENIED: Final = "instance placement denied"
@@ -131,7 +131,7 @@ def denial_of(walk: Walk, name_of_id: Callable[[int], str]) -> GuardDenial:
         return GuardDenial("out_of_capacity", detail, extra)
     detail = (
         f"{len(walk.busy)} candidates were locked by other placements, {len(walk.broken)} no longer satisfied a rule, "
-        f"{walk.ineligible} became ineligible and {len(refusals)} refused within {DEADLINE_SECONDS} s: "
+        f"{walk.ineligible} became ineligible and {len(refusals)} refused: "
         "there may still be capacity; try again in a second"
     )
     return GuardDenial("placement_busy", detail, extra)

@@ -9,7 +9,6 @@ import pytest
 
 from fleet.ledger import updates
 from fleet.model.errors import ConstraintsBroken
-from fleet.services.scheduling import place
 from tests.servers import wait_until
 from tests.support.ledger.fleet_setup import rows
 from tests.support.services.placement_setup import context, create, created, node, refused
@@ -58,8 +57,7 @@ def paused(ctx, monkeypatch):
 
 
 @pytest.mark.parametrize(("name", "reach"), [("a", {}), ("b", {"within": "rack"})])
-def test_no_create_passes_a_tag_that_is_being_added(ctx, paused, monkeypatch, name, reach):
-    monkeypatch.setattr(place, "DEADLINE_SECONDS", 0.1)
+def test_no_create_passes_a_tag_that_is_being_added(ctx, paused, name, reach):
     apart = {"placement_rules": [rule("has_not", "db", **reach)], **on(name)}
 
     with paused(created(ctx, on("a")).uuid, tags={"role": "db"}):

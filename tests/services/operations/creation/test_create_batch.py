@@ -25,17 +25,11 @@ from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.decisions import ViewReader, replay
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
-from fleet.services.scheduling import place
 from tests.support.databases import error_injection
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import NAMESPACE, ask
 from tests.support.races import batch_races
 from tests.support.services import placement_setup
-
-
-@pytest.fixture(autouse=True)
-def patient_walks(monkeypatch):
-    monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
 
 
 def waiting(namespace=NAMESPACE, key="", digest="d", **body):

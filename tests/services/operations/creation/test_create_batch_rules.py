@@ -17,7 +17,6 @@ from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.creation.new_instance import prepare
-from fleet.services.scheduling import place
 from fleet.services.scheduling.decided import decide
 from tests.support.ledger import fleet_setup, gpu_setup
 from tests.support.ledger.fleet_setup import NAMESPACE
@@ -36,7 +35,6 @@ CACHE = {"tags": {"role": "cache"}}
 @pytest.fixture(autouse=True)
 def independent_of_speed(monkeypatch):
     monkeypatch.setattr(view_cache, "QUICK_SECONDS", 0.0)
-    monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
 
 
 def fleet(db, **config):
