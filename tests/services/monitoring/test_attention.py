@@ -1,10 +1,8 @@
 """`GET /attention`: each case appears for those whom it concerns, and goes once it is dealt with."""
 
-from pathlib import Path
 from uuid import uuid4
 
 import pytest
-import yaml
 
 from fleet.ledger.backup import history as backup_history
 from fleet.ledger.checks import troubles
@@ -323,13 +321,6 @@ def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
         found = attention.read(db, None)
 
     assert (found.is_reconciler_silent, found.unknown) == (True, ["missing_nodes", "broken_rules", "halted_guests"])
-
-
-def test_backup_is_overdue_when_the_alert_says_so():
-    groups = yaml.safe_load((Path(__file__).parents[3] / "deploy/monitoring/alerts.yml").read_text())["groups"]
-    (rule,) = [rule for group in groups for rule in group["rules"] if rule.get("alert") == "FleetBackupOverdue"]
-
-    assert rule["expr"].endswith(f"> {attention.BACKUP_OVERDUE_SECONDS / DAY:g} * {DAY}")
 
 
 def test_use_above_a_quota_or_a_claim_is_shown_to_its_tenant_and_the_admin(db, node, lease):

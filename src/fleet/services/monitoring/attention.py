@@ -36,7 +36,7 @@ from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
 from fleet.services.monitoring.node_troubles import NodeTroubles
 from fleet.services.operations.kinds import KINDS
 
-BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
+BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400
 RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
 
 Unknown = Literal["missing_nodes", "failed_operations", "broken_rules", "halted_guests"]
