@@ -15,6 +15,9 @@
         name: sf
         tasks_from: install
 
+- name: Switch all hosts at once, if the wheel is of another release
+  ansible.builtin.import_playbook: _upgrade.yml
+
 - name: Roll out the control hosts
   hosts: control
   gather_facts: false
@@ -31,6 +34,11 @@
       ansible.builtin.import_role:
         name: sf
         tasks_from: configure
+
+    - name: Use the wheel
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: activate
 
     - name: Update the database
       ansible.builtin.import_role:
@@ -61,7 +69,7 @@
       ansible.builtin.import_role:
         name: sf
         tasks_from: register
-      when: sf_node_tokens | bool and sf_manage_services | bool and not ansible_check_mode
+      when: sf_manage_services | bool and not ansible_check_mode
 
     - name: Select the canaries
       ansible.builtin.group_by:
@@ -78,20 +86,10 @@
   max_fail_percentage: 0
   roles: [sf_defaults, sf_accounts]
   tasks:
-    - name: Read the nodes' rules
-      ansible.builtin.command:
-        argv: "{{ sf_fleet + ['ctl', 'redis-acl'] }}"
-      delegate_to: "{{ sf_control_host }}"
-      register: sf_acl
-      changed_when: false
-
     - name: Write the accounts
       ansible.builtin.import_role:
         name: sf_redis
-        tasks_from: accounts
-      vars:
-        sf_redis_node_rules: "{{ sf_acl.stdout | from_json }}"
-      when: not ansible_check_mode
+        tasks_from: node_accounts
 
 - name: Roll out the canaries
   hosts: sf_canaries
@@ -116,6 +114,12 @@
         tasks_from: configure
       when: "'control' not in group_names"
 
+    - name: Use the wheel
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: activate
+      when: "'control' not in group_names"
+
     - name: Start sf-resources and sf-worker
       ansible.builtin.import_role:
         name: sf
@@ -138,12 +142,12 @@
   hosts: control:hypervisors:network_nodes:database_nodes
   gather_facts: false
   tasks:
-    - name: Record the release for rollback.yml
+    - name: Record the roll-out for rollback.yml
       ansible.builtin.command: /opt/sf/sf-deploy record {{ sf_run_time }}
       register: sf_recorded
       changed_when: sf_recorded.stdout != ''
 
-    - name: Remove the releases that no rollback needs
+    - name: Remove the environments that no rollback needs
       ansible.builtin.command: /opt/sf/sf-deploy prune
       register: sf_pruned
       changed_when: sf_pruned.stdout != ''

@@ -5,6 +5,9 @@
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: _check.yml
 
+- name: Check the release
+  ansible.builtin.import_playbook: _plan_upgrade.yml
+
 - name: Set up certificates, MariaDB, Redis and libvirt
   ansible.builtin.import_playbook: _servers.yml
 

@@ -21,7 +21,7 @@ def tasks_writing_to(folder):
     copy = write["ansible.builtin.copy"]
     assert (copy.pop("owner"), copy.pop("group"), copy["mode"]) == ("root", "sf-fence", "0640")
     copy["dest"] = f"{folder}/{{{{ inventory_hostname }}}}"
-    write["vars"]["sf_validator"] = write["vars"]["sf_validator"].replace("/opt/sf/venvs/{{ sf_release }}", sys.prefix)
+    write["vars"]["sf_validator"] = write["vars"]["sf_validator"].replace("/opt/sf/venvs/{{ sf_venv }}", sys.prefix)
     return [write, require]
 
 

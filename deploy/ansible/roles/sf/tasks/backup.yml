@@ -1,14 +1,6 @@
 ---
-# compat(0.2.0): it lacks the command. The units of a later release then stay as they are.
-- name: Ask whether the release takes backups
-  ansible.builtin.command: /opt/sf/venvs/{{ sf_release }}/bin/fleet ctl backup --help
-  register: sf_backup_help
-  changed_when: false
-  failed_when: false
-  check_mode: false
-
 - name: Schedule the backups
-  when: sf_backup_help.rc == 0 and sf_database_url | default('') is not match('sqlite:')
+  when: not sf_has_sqlite
   block:
     - name: Install MariaDB's client
       ansible.builtin.import_role:

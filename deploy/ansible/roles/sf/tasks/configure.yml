@@ -16,7 +16,7 @@
   vars:
     sf_validator: >-
       env FLEET_GPU_INVENTORY_FILE=%s FLEET_NODE_BACKEND=simulated FLEET_DATABASE_URL=sqlite:////nowhere
-      /opt/sf/venvs/{{ sf_release }}/bin/sf-resources --config /dev/null --check
+      /opt/sf/venvs/{{ sf_venv }}/bin/sf-resources --config /dev/null --check
 
 - name: Write the secrets
   ansible.builtin.import_tasks: secrets.yml
@@ -41,9 +41,9 @@
     group: sf
     mode: "0640"
     validate: "{{ sf_validator if sf_validate_config | bool else omit }}"
-  diff: "{{ ansible_diff_mode and not sf_shared_urls and 'secret-in-config' not in sf_found.stdout_lines }}"
+  diff: "{{ ansible_diff_mode and 'secret-in-config' not in sf_found.stdout_lines }}"
   vars:
-    sf_validator: /opt/sf/sf-deploy validate {{ sf_release }} {{ sf_daemons[0] }} %s
+    sf_validator: /opt/sf/sf-deploy validate {{ sf_venv }} {{ sf_daemons[0] }} %s
 
 - name: Write the administrator's environment
   ansible.builtin.template:
@@ -53,24 +53,3 @@
     group: root
     mode: "0644"
   when: "'control' in group_names"
-
-- name: Use this release from now on
-  ansible.builtin.file:
-    src: venvs/{{ sf_release }}
-    dest: /opt/sf/venv
-    state: link
-    follow: false
-    # With --check the target does not exist yet.
-    force: "{{ ansible_check_mode }}"
-
-# A pool that is missing or hangs stays offline, and must not hold up a roll-out. So each use of it has a time limit.
-- name: Prepare and mark the storage pools
-  ansible.builtin.command:
-    argv: >-
-      {{ ['/opt/sf/venv/bin/fleet', '--json', 'node', 'mark-pool', item]
-      + (['--any-file-system'] if item in [sf_pools_on_any_file_system] | flatten else []) }}
-  loop: "{{ sf_pool_names }}"
-  register: sf_marked
-  changed_when: sf_marked.rc == 0 and (sf_marked.stdout | from_json).changed
-  ignore_errors: true
-  when: not ansible_check_mode

@@ -30,6 +30,4 @@
       | select('in', groups) | map('extract', groups) | flatten | unique }}
   delegate_to: "{{ sf_control_host }}"
   run_once: true
-  register: sf_expiries_recorded
   changed_when: false
-  failed_when: sf_expiries_recorded.rc not in [0, 2]  # compat(0.3.0): it lacks the command

@@ -35,4 +35,4 @@
     sf_validator: >-
       env FLEET_FENCE_FILE=%s FLEET_API_URL=http://nowhere FLEET_DATABASE_URL=sqlite:////nowhere
       FLEET_CEPH_BLOCKLIST_KEY_FILE=/nowhere FLEET_CEPH_FLEET_ID=nowhere00
-      FLEET_REDIS_URL=unix:///nowhere /opt/sf/venvs/{{ sf_release }}/bin/sf-reconciler --config /dev/null --check
+      FLEET_REDIS_URL=unix:///nowhere /opt/sf/venvs/{{ sf_venv }}/bin/sf-reconciler --config /dev/null --check

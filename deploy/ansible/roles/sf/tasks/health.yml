@@ -27,10 +27,9 @@
         - (sf_shown.stdout | from_json).sample_at > (sf_started.stdout | from_yaml)['sf-resources']
       retries: "{{ sf_health_seconds | int // 3 }}"
       delay: 2
-      # Other nodes need not be registered.
-      when: "'sf-worker' in sf_daemons or ('sf-resources' in sf_daemons and sf_node_tokens | bool)"
+      when: "'sf-resources' in sf_daemons"
 
-    # The question goes through Redis to the worker, which asks libvirt. The oldest supported release cannot answer it.
+    # The question goes through Redis to the worker, which asks libvirt.
     - name: Check that the worker lists its guests
       ansible.builtin.command:
         argv: "{{ sf_fleet + ['--json', 'ctl', 'audit-domains', '--node', sf_node_name] }}"
@@ -41,4 +40,4 @@
       until: sf_asked is not failed
       retries: "{{ sf_health_seconds | int // 5 }}"
       delay: 3
-      when: "'sf-worker' in sf_daemons and sf_undo is not defined"
+      when: "'sf-worker' in sf_daemons"

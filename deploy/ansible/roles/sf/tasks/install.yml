@@ -1,5 +1,5 @@
 ---
-# Each release gets a virtual environment of its own, so running daemons keep their files and a rollback needs no
+# Each wheel gets a virtual environment of its own, so running daemons keep their files and a rollback needs no
 # download. Nothing here affects the running release.
 
 - name: Install the venv module
@@ -152,10 +152,6 @@
   ansible.builtin.import_tasks: tidy_libvirt.yml
   when: sf_has_libvirt
 
-- name: Let the worker reach the states of TPMs
-  ansible.builtin.import_tasks: tpm_helper.yml
-  when: sf_has_libvirt
-
 - name: Copy the wheel and its installer
   ansible.builtin.copy:
     src: "{{ item.src }}"
@@ -183,10 +179,16 @@
 - name: Install the wheel and its pinned dependencies
   ansible.builtin.command:
     argv: >-
-      {{ ['/opt/sf/sf-deploy', 'install', sf_release] + ([sf_fleet_wheel] + sf_extra_packages) | map('basename') }}
+      {{ ['/opt/sf/sf-deploy', 'install', sf_venv] + ([sf_fleet_wheel] + sf_extra_packages) | map('basename') }}
     stdin: "{{ lookup('ansible.builtin.file', sf_fleet_requirements | realpath) if sf_fleet_requirements else ' ' }}"
-    creates: /opt/sf/venvs/{{ sf_release }}/installed
+    creates: /opt/sf/venvs/{{ sf_venv }}/installed
   environment: "{{ {'PIP_NO_INDEX': '1', 'PIP_FIND_LINKS': sf_fleet_find_links} if sf_fleet_find_links else {} }}"
+
+- name: Keep what undoes an upgrade
+  ansible.builtin.command: /opt/sf/sf-deploy note-upgrade {{ sf_venv }}
+  register: sf_noted
+  changed_when: sf_noted.stdout != ''
+  when: "'/etc/sf/config' in sf_found.stdout_lines and not ansible_check_mode"
 
 # The kernel does not count the pages of stopped guests. Without an answer, the check refuses only to lower a number.
 - name: Ask the ledger for the huge pages that instances hold
@@ -206,7 +208,7 @@
     cmd: "{{ sf_host_setup }} check"
     stdin: "{{ sf_hardware_values | combine({'node': sf_ledger_node | sf_shown_node}) | to_json }}"
     # With --check, a new release is not installed.
-    removes: /opt/sf/venvs/{{ sf_release }}/installed
+    removes: /opt/sf/venvs/{{ sf_venv }}/installed
   when:
     - "'hypervisors' in group_names and sf_manage_services | bool"
     - sf_needs_setup or sf_node_dedicated_cpus | string != ''

@@ -15,7 +15,7 @@
     mode: "0640"
     validate: "{{ sf_validator if sf_validate_config | bool else omit }}"
   vars:
-    sf_validator: env FLEET_NOTIFY_FILE=%s /opt/sf/venvs/{{ sf_release }}/bin/fleet config check --config /dev/null
+    sf_validator: env FLEET_NOTIFY_FILE=%s /opt/sf/venvs/{{ sf_venv }}/bin/fleet config check --config /dev/null
   register: sf_notify_written
   ignore_errors: true
   no_log: true

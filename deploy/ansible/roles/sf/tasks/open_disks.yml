@@ -1,5 +1,5 @@
 ---
-# compat(0.3.0): only QEMU can read the disks of its forks, so the worker could not check their locks before a delete.
+# stored(0.3.0): only QEMU can read the disks of its forks, so the worker could not check their locks before a delete.
 - name: Let the worker read the disks of its guests
   ansible.builtin.command:
     argv: [timeout, --signal=KILL, "60", sh, -s, /etc/libvirt/qemu]

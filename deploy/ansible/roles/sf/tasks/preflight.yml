@@ -9,14 +9,15 @@
   ansible.builtin.ping:
   delegate_to: "{{ item }}"
   loop: "{{ [sf_control_host] | difference(ansible_play_hosts) }}"
-  when: sf_manage_services | bool and (sf_node_tokens | bool or sf_needs_installation is defined)
+  when: sf_manage_services | bool
   run_once: true
 
 - name: Look at the installation
   ansible.builtin.shell: |
     ls -d /etc/sf/config /etc/sf/tls/ca.pem /etc/pki/libvirt/ca.pem /etc/pki/qemu/ca.pem /opt/sf/sf-deploy
     ls /etc/sf/fence.json /etc/sf/notify /etc/sf/secrets/offsite /etc/mysql/galera/ca.pem
-    ls /opt/sf/venv/lib/*/site-packages/fleet/ledger/migrations/versions
+    ls /etc/systemd/system/sf-resources.service && ! grep -qs ^NODE_TOKEN_FILE= /etc/sf/config && echo no-token
+    ls /opt/sf/venv/lib/*/site-packages/fleet/ledger/migrations/versions/r0010_* && echo knows-tokens
     sed 's/^/ceph-id=/' /etc/sf/ceph.id
     test -e /etc/sf/hardware.json -o -e /var/lib/sf-hardware/record.json && echo hardware
     grep -qs AUTH_SECRET /etc/sf/secrets/sf-api && echo auth-secret
@@ -55,22 +56,3 @@
     name: sf_keepalived
     tasks_from: preflight
   when: sf_has_api_address
-
-- name: Check that the wheel suits the database
-  ansible.builtin.import_tasks: check_writer.yml
-  vars:
-    sf_next_format: "{{ sf_fleet_wheel | sf_wheel_format }}"
-  when: sf_needs_wheel | default(true) and sf_uses_database
-
-# This also catches an inventory that still names the wheel from before an upgrade. A restore replaces the ledger.
-- name: Check an earlier wheel like a rollback
-  ansible.builtin.include_tasks: check_rollback.yml
-  vars:
-    sf_formats:
-      - "{{ (sf_found.stdout | regex_findall('(?m)^(r[0-9]{4})_') + ['']) | max }}"
-      - "{{ sf_fleet_wheel | sf_wheel_format }}"
-  when:
-    - "'control' in group_names or inventory_hostname == ansible_play_hosts[0]"
-    - sf_needs_wheel | default(true) and sf_manage_services | bool and sf_restore_from | default('') == ''
-    - sf_check_rollback | default(true) | bool
-    - sf_formats[1] < sf_formats[0]

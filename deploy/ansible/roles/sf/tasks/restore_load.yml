@@ -1,7 +1,7 @@
 ---
 - name: Install and configure fleet, without starting it
   ansible.builtin.include_tasks: "{{ sf_step }}.yml"
-  loop: [generate, install, configure]
+  loop: [generate, install, configure, activate]
   loop_control:
     loop_var: sf_step
 

@@ -1,6 +1,6 @@
 ---
 - name: Give the node a valid token
-  when: sf_node_daemons | length > 0 and sf_node_tokens | bool and sf_manage_services | bool and not ansible_check_mode
+  when: sf_node_daemons | length > 0 and sf_manage_services | bool and not ansible_check_mode
   block:
     - name: Try the node's token
       ansible.builtin.command:

@@ -1,27 +1,40 @@
 ---
 # Internal: the keys of /etc/sf/config, and how the role validates and writes them.
 
-sf_release: "{{ [sf_fleet_wheel, sf_fleet_requirements] | sf_digest(sf_extra_packages) }}"
-sf_wheel_dir: /opt/sf/wheels/{{ sf_release }}
+sf_venv: "{{ [sf_fleet_wheel, sf_fleet_requirements] | sf_digest(sf_extra_packages) }}"
+sf_wheel_dir: /opt/sf/wheels/{{ sf_venv }}
 sf_unit_files: "{{ ['sf.target'] + sf_daemons | map('regex_replace', '$', '.service') }}"
+sf_has_sqlite: "{{ sf_database_url | default('') is match('sqlite:') }}"
 # An SQLite file must belong to the daemons' user.
-sf_ctl: >-
-  {{ (['runuser', '-u', 'sf', '--', 'env', 'FLEET_DATABASE_URL=' ~ sf_database_url]
-  if sf_database_url | default('') is match('sqlite:') else []) + ['/opt/sf/venv/bin/fleet', '--json', 'ctl'] }}
+sf_as_ledger_user: >-
+  {{ ['runuser', '-u', 'sf', '--', 'env', 'FLEET_DATABASE_URL=' ~ sf_database_url] if sf_has_sqlite else [] }}
+sf_ctl: "{{ sf_as_ledger_user + ['/opt/sf/venv/bin/fleet', '--json', 'ctl'] }}"
+sf_upgrade_backups: "{{ '/var/lib/sf' if sf_has_sqlite else sf_backup_path }}/upgrades"
 sf_refused_settings: "{{ sf_set.results | default([]) | selectattr('rc', 'defined') | selectattr('rc') }}"
+
+# For the rollback of an upgrade. Only the new release can read the record of the upgrade, and load its backup.
+sf_upgraded_control: "{{ groups.control | select('in', sf_plan.hosts) }}"
+sf_upgraded_fleet: >-
+  /opt/sf/venvs/{{ (hostvars[sf_upgraded_control[0]].sf_history.stdout | from_json).upgrade_venv }}/bin/fleet
+sf_is_rolling_back: >-
+  {{ (hostvars | sf_histories_of_run(sf_upgraded_control)).values() | map(attribute='is_rolling_back') is any }}
+# A release with the same ledger format needs no backup.
+sf_loads_backup: >-
+  {{ sf_upgraded_control != [] and (sf_ledger.state in ['migrating', 'loading']
+  or (sf_ledger.state == 'migrated' and sf_ledger.present_format != sf_ledger.ledger_format)) }}
+sf_backup_hosts: >-
+  {{ sf_upgraded_control | map('extract', hostvars) | selectattr('ansible_facts.nodename', 'eq', sf_ledger.host)
+  | map(attribute='inventory_hostname') }}
 
 sf_auth_secret_file: "{{ sf_secrets_dir | expanduser | realpath }}/auth.secret"
 sf_generated_auth_secret: >-
   {{ lookup('ansible.builtin.file', sf_auth_secret_file) if sf_auth_secret_file is file else '' }}
-# Without node tokens all daemons share these accounts, so they are in /etc/sf/config.
-sf_shared_urls: "{{ {} if sf_node_tokens | bool else {'DATABASE_URL': sf_database_url, 'REDIS_URL': sf_redis_url} }}"
-sf_lacks_database: "{{ not sf_node_tokens | bool or ('control' in group_names and not groups.get('mariadb')) }}"
-sf_lacks_redis: "{{ not sf_node_tokens | bool or (sf_daemons | length > 0 and not groups.get('redis')) }}"
+sf_lacks_database: "{{ 'control' in group_names and not groups.get('mariadb') }}"
+sf_lacks_redis: "{{ sf_daemons | length > 0 and not groups.get('redis') }}"
 
 # The spelling check accepts these besides the keys and the roles' defaults. tasks/check.yml sets the last four.
 sf_without_default:
-  [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_check_rollback, sf_addresses, sf_control_host, sf_run_time,
-   sf_any_rbd]
+  [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_addresses, sf_control_host, sf_run_time, sf_any_rbd]
 
 # A network or database node runs other services too, so it reserves more.
 sf_is_infra: "{{ inventory_hostname in groups.get('network_nodes', []) + groups.get('database_nodes', []) }}"
@@ -75,7 +88,7 @@ sf_ceph_inputs:
     sf_ceph_blocklist_key: "{{ sf_ceph_blocklist_key | default('') }}"
   given: "{{ hostvars[inventory_hostname] | list }}"
 
-sf_host_setup: /opt/sf/venvs/{{ sf_release }}/bin/python -I -m fleet.host_setup
+sf_host_setup: /opt/sf/venvs/{{ sf_venv }}/bin/python -I -m fleet.host_setup
 sf_wants_setup: "{{ 'hypervisors' in group_names and (sf_node_huge_pages | length > 0 or sf_node_devices_file != '') }}"
 sf_needs_setup: "{{ sf_wants_setup or 'hardware' in sf_found.stdout_lines }}"
 sf_hardware_settings:
@@ -163,9 +176,10 @@ sf_switches:
   - {key: BACKUP_PATH, kind: folder}
   - {key: RESTORE_CONFIRMED, kind: flag}
   - {key: RESTORE_REBUILD, kind: flag}
+  - {key: UNDO_UPGRADE, kind: flag}
+  - {key: ROLLBACK_CONFIRMED, kind: flag}
   - {key: API_TLS, kind: flag}
   - {key: API_ROUTER_ID, kind: whole, minimum: 1, maximum: 255}
-  - {key: NODE_TOKENS, kind: flag}
   - {key: FENCE_CONTROL_HOSTS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}
   - {key: API_DATABASE_URL, kind: text, secret: true, like: DATABASE_URL}

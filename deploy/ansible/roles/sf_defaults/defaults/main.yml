@@ -30,10 +30,10 @@ sf_address: "{{ sf_addresses[inventory_hostname] }}"
 # replication: one server, or a primary with replicas. galera: three or five members, see docs/operator/galera.md.
 sf_mariadb_mode: replication
 
-# An inventory with its own database gets these three only on request.
-sf_api_tls: "{{ groups.get('mariadb', []) | length > 0 }}"
-sf_node_tokens: "{{ sf_api_tls }}"
-sf_manage_hypervisor: "{{ sf_node_tokens | bool and sf_node_backend | default('libvirt') == 'libvirt' }}"
+# false: the playbooks issue no certificate for the API. Then name your own in sf_api_tls_cert_file and its neighbours.
+sf_api_tls: true
+# false if you set up libvirt and QEMU yourself, see docs/operator/own-setup.md.
+sf_manage_hypervisor: "{{ sf_node_backend | default('libvirt') == 'libvirt' }}"
 
 # Separate accounts on a database of your own; "" uses sf_database_url.
 sf_api_database_url: ""
@@ -49,7 +49,7 @@ sf_node_networks: >-
   {% if sf_has_libvirt %}{% for name in (sf_bridges if sf_bridges | default(none) is mapping else []) -%}
   {{ name }}=bridge:{{ name }}{{ '' if loop.last else ',' }}{% else %}default={{ sf_nat_network }}{% endfor -%}
   {% else %}{{ '' }}{% endif %}
-sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_tokens | bool and sf_node_daemons else '' }}"
+sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_daemons else '' }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
 # Further pools, see docs/operator/storage.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2, vms: "rbd:vms@ceph"}.
@@ -102,8 +102,8 @@ sf_api_address: ""
 sf_api_router_id: 130
 
 # All control hosts: nodes call them, and they copy images from each other.
-sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else sf_own_api_url if sf_fence_file else '' }}"
-sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | bool or sf_api_tls | bool else '' }}"
+sf_api_url: "{{ sf_api_urls }}"
+sf_api_host: "{{ '::' if ':' in sf_address else '0.0.0.0' }}"
 sf_api_ca_file: "{{ '/etc/sf/tls/ca.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_cert_file: "{{ '/etc/sf/tls/cert.pem' if sf_api_tls | bool else '' }}"
 sf_api_tls_key_file: "{{ '/etc/sf/tls/key.pem' if sf_api_tls | bool else '' }}"
@@ -121,6 +121,9 @@ sf_backup_packages: [mariadb-client]
 sf_restore_from: ""
 sf_restore_confirmed: false
 sf_restore_rebuild: false
+# For rollback.yml, with -e: undo the last upgrade even after later roll-outs, and the answer to its question.
+sf_undo_upgrade: false
+sf_rollback_confirmed: false
 
 # The host pattern of the nodes that rollout.yml changes first; "" is the first node.
 sf_canary: ""

@@ -67,6 +67,10 @@ PINNED_PACKAGE = re.compile(r"[A-Za-z0-9][\w.-]*(\[[\w,.-]+\])?==[0-9][\w.!+-]*"
 # The daemons' sandbox hides these folders, or makes them read-only.
 SANDBOXED = re.compile(r"/(boot|dev|efi|etc|home|opt/sf|root|run/user|tmp|usr|var/tmp)(?=/|$)")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
+REMOVED_VARIABLES = {
+    "sf_node_tokens": "every node has a token",
+    "sf_check_rollback": "a rollback restores the upgrade's backup",
+}
 # Each authority's key on the controller, the variable that says whether a host uses it, and its certificate there.
 AUTHORITIES = (
     ("ca.key", "sf_has_tls", "/etc/sf/tls/ca.pem"),
@@ -195,7 +199,7 @@ def preflight_faults(context: Context, found: Sequence[str], *, new_ca: bool) ->
     variables = Variables(context)
     faults = [
         *_system_faults(variables),
-        *_installation_faults(variables, found),
+        *(list(_token_faults(variables, found)) or _installation_faults(variables, found)),
         *_lost_secret_faults(variables, found, new_ca=new_ca),
         *_limit_faults(variables, found),
         *_fleet_id_faults(variables, found),
@@ -269,7 +273,9 @@ def _spelling_faults(variables: Variables) -> Iterator[str]:
         known.update(yaml.safe_load(defaults.read_text()) or ())
     names = set(variables["hostvars"][variables["inventory_hostname"]])
     for name in sorted(names - known):
-        if name.lower().startswith("sf_"):
+        if name in REMOVED_VARIABLES:
+            yield f"{name} no longer exists, because {REMOVED_VARIABLES[name]}; delete its line"
+        elif name.lower().startswith("sf_"):
             try:
                 hint = f"; set {cluster_key(name[3:]).name} in sf_cluster_config"
             except ConfigError:
@@ -429,7 +435,7 @@ def _extra_package_faults(variables: Variables) -> Iterator[str]:
         if not is_valid:
             accepted = "NAME==VERSION, or the path of a wheel on the machine that runs the playbook"
             yield f"sf_extra_packages has {_shown(package)}; accepted is {accepted}"
-    # A rollback finds the hosts of a roll-out by the name of their release, which depends on these packages.
+    # A rollback finds the hosts of a roll-out by the name of their environment, which depends on these packages.
     first = (variables["groups"].get("control") or variables["ansible_play_hosts"])[0]
     if packages != variables["hostvars"][first].get("sf_extra_packages", []):
         yield f"sf_extra_packages differs from that of {first}; set it for the group all"
@@ -437,10 +443,7 @@ def _extra_package_faults(variables: Variables) -> Iterator[str]:
 
 def _group_faults(variables: Variables) -> Iterator[str]:
     if not variables["groups"].get("control"):
-        if plain(variables["sf_node_tokens"]).lower() in {"true", "yes", "on", "1"}:
-            yield "sf_node_tokens needs a host in the group control"
-        elif "sf_needs_installation" in variables:
-            yield "this playbook needs a host in the group control"
+        yield "this playbook needs a host in the group control"
     hostvars = variables["hostvars"]
     for name in WHOLE_RUN:
         if hostvars[variables["inventory_hostname"]].get(name) != hostvars["localhost"].get(name):
@@ -468,6 +471,19 @@ def _installation_faults(variables: Variables, found: Sequence[str]) -> Iterator
         needed.add("secret-files")
     if not needed.issubset(found):
         yield "this playbook needs a complete installation; run site.yml first"
+
+
+def _token_faults(variables: Variables, found: Sequence[str]) -> Iterator[str]:
+    if "no-token" not in found:
+        return
+    # stored(0.1.0-preview): it has no tokens, so site.yml brings them with the upgrade. libvirt was its operator's.
+    given = variables["hostvars"][variables["inventory_hostname"]]
+    if "knows-tokens" not in found and "sf_needs_installation" not in variables and "sf_manage_hypervisor" in given:
+        return
+    yield (
+        "this node logs in to the database, and now needs a token; nothing was changed. "
+        "First follow docs/operator/upgrade.md#switch-to-node-tokens"
+    )
 
 
 def _lost_secret_faults(variables: Variables, found: Sequence[str], *, new_ca: bool) -> Iterator[str]:

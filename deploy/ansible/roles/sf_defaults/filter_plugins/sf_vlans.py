@@ -18,7 +18,6 @@ TRUNK_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,9}")
 PORT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 ID_RANGE = re.compile(r"([0-9]{1,4})(?:-([0-9]{1,4}))?")
 EXAMPLE = "{trunk: {port: eno2, ids: [20, 30-39]}}"
-FIRST_FORMAT = "r0027"  # compat(0.3.0): it ignores NODE_CLOSED_NETWORKS
 
 
 class Vlan(TypedDict):
@@ -64,7 +63,7 @@ def vlan_settings(vlans: Sequence[Vlan]) -> dict[str, list[str]]:
     return {"NODE_NETWORKS": [f"{name}=bridge:{name}" for name in names], "NODE_CLOSED_NETWORKS": names}
 
 
-def vlan_faults(trunks: object, bridges: Mapping[str, str], networks: str, wheel_format: str) -> list[str]:
+def vlan_faults(trunks: object, bridges: Mapping[str, str], networks: str) -> list[str]:
     """`bridges` and `networks` are sf_bridges and sf_node_networks, which have passed their own checks."""
     try:
         vlans = parse_vlans(trunks)
@@ -89,8 +88,6 @@ def vlan_faults(trunks: object, bridges: Mapping[str, str], networks: str, wheel
         for network in listed
         if network.name in names or (network.kind is NetworkKind.BRIDGE and network.source in names)
     ]
-    if wheel_format and wheel_format < FIRST_FORMAT:
-        faults.append("the release in sf_fleet_wheel would open the VLANs to all tenants; use a newer one")
     if faults:
         return faults
     try:

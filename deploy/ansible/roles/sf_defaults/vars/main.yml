@@ -2,12 +2,17 @@
 # Internal: what follows from the inventory.
 
 sf_checkout: "{{ role_path }}/../../../.."
+# The script of this checkout, for hosts that have an older one or none.
+sf_deploy: [bash, -c, "{{ lookup('ansible.builtin.file', sf_checkout ~ '/deploy/ansible/roles/sf/files/sf-deploy') }}", sf-deploy]
 sf_fleet: [/opt/sf/sf-deploy, fleet]
 
 sf_control_daemons: "{{ ['sf-api', 'sf-reconciler'] if 'control' in group_names else [] }}"
 sf_node_daemons: >-
   {{ ['sf-resources', 'sf-worker'] if 'hypervisors' in group_names
   else ['sf-resources'] if 'network_nodes' in group_names or 'database_nodes' in group_names else [] }}
+sf_daemon_hosts: >-
+  {{ ['control', 'hypervisors', 'network_nodes', 'database_nodes'] | select('in', groups) | map('extract', groups)
+  | flatten | unique }}
 sf_daemons: "{{ sf_units | default(sf_control_daemons + sf_node_daemons) }}"
 
 sf_has_servers: "{{ (groups.get('mariadb', []) + groups.get('redis', [])) | length > 0 }}"
@@ -18,14 +23,10 @@ sf_has_galera: >-
 sf_has_tls: "{{ sf_api_tls | bool or sf_has_servers }}"
 sf_has_libvirt: "{{ 'hypervisors' in group_names and sf_manage_hypervisor | bool and sf_manage_services | bool }}"
 sf_vlan_list: "{{ sf_vlans | sf_parse_vlans if sf_has_libvirt else [] }}"
-# compat(0.3.0): its default was `user`, and the guests of such a host are reached through forwarded ports.
+# stored(0.3.0): its default was `user`, and the guests of such a host are reached through forwarded ports.
 sf_nat_network: >-
   {{ 'user' if 'user-network' in sf_found.stdout_lines | default([]) or 'sf_on_user_network' in group_names
   else 'libvirt:default' }}
-
-sf_uses_database: "{{ 'control' in group_names or (sf_node_daemons != [] and not sf_node_tokens | bool) }}"
-# The first ledger format whose release enforces one writer on Galera.
-sf_writer_format: r0026
 
 sf_api_urls: >-
   {% for host in groups.get('control', []) -%}

@@ -24,7 +24,7 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
-# compat(0.4.0): it made nftables.service reload libvirtd, which would now disturb the repair by sf-firewall.
+# stored(0.4.0): it made nftables.service reload libvirtd, which would now disturb the repair by sf-firewall.
 refill=/etc/systemd/system/nftables.service.d/10-fleet.conf
 if [ -e $refill ]; then
     rm -v $refill

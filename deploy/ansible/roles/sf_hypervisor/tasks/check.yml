@@ -25,5 +25,4 @@
     fail_msg: "{{ inventory_hostname }}: sf_vlans: {{ sf_hypervisor_faults | join('. ') }}"
     quiet: true
   vars:
-    sf_hypervisor_faults: >-
-      {{ sf_vlans | sf_vlan_faults(sf_bridges, sf_node_networks, sf_fleet_wheel | default('') | sf_wheel_format) }}
+    sf_hypervisor_faults: "{{ sf_vlans | sf_vlan_faults(sf_bridges, sf_node_networks) }}"

@@ -1,5 +1,5 @@
 ---
-# compat(0.3.0): its default network was `user`. A guest that moved from there to NAT would lose its forwarded ports,
+# stored(0.3.0): its default network was `user`. A guest that moved from there to NAT would lose its forwarded ports,
 # so a new host follows the others.
 
 - name: Find the hosts that have default=user

@@ -35,29 +35,20 @@
   run_once: true
 
 - name: Check the running release
-  when: not sf_conversion.has_begun and sf_uses_database and '/etc/sf/config' in sf_found.stdout_lines
+  when: not sf_conversion.has_begun and 'control' in group_names and '/etc/sf/config' in sf_found.stdout_lines
   block:
-    - name: Find its ledger format
-      ansible.builtin.find:
-        paths: /opt/sf/venv/lib
-        patterns: r[0-9][0-9][0-9][0-9]_*.py
-        recurse: true
-      register: sf_revisions
-
-    # After an unfinished roll-out, a daemon may still run the release before.
     - name: Read the host's history
-      ansible.builtin.command: /opt/sf/sf-deploy history
-      register: sf_history
-      changed_when: false
-      failed_when: false  # compat(0.1.0-preview): it lacks the script
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: history
 
-    - name: Require that it can enforce one writer
+    - name: Require a finished roll-out of this release
       ansible.builtin.assert:
         that:
-          - sf_revisions.files | sf_ledger_format >= sf_writer_format
           - (sf_history.stdout | from_json).finished
+          - (sf_history.stdout | from_json).release == sf_fleet_wheel | sf_wheel_release
         fail_msg: >-
-          {{ inventory_hostname }} has an unfinished roll-out, or a release that cannot enforce one writer on Galera;
+          {{ inventory_hostname }} has an unfinished roll-out, or another release than sf_fleet_wheel;
           first run rollout.yml with the earlier inventory
         quiet: true
 

@@ -29,10 +29,6 @@ sf_mariadb_pools:
     {{ 40 * groups.get('control', []) | map('extract', hostvars)
     | map(attribute='sf_api_workers', default=2) | map('int') | sum }}
   reconciler: "{{ 20 * groups.get('control', []) | length }}"
-  nodes_without_token: >-
-    {{ 20 * (groups.get('hypervisors', []) + groups.get('network_nodes', []) + groups.get('database_nodes', []))
-    | unique | map('extract', hostvars)
-    | map(attribute='sf_node_tokens', default=sf_node_tokens) | map('bool') | reject | length }}
 
 # A commit that waits for a replica keeps its connection after its client has given up. Without these limits such
 # commits would take all connections, and the replica that they wait for could not log in.

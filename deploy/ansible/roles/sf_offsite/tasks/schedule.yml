@@ -1,9 +1,6 @@
 ---
 # No task opens the repository, so its outage holds up no roll-out.
 
-- name: Check the values, for playbooks of your own
-  ansible.builtin.import_tasks: check.yml
-
 - name: Check sf_offsite_time
   ansible.builtin.command:
     argv: [systemd-analyze, calendar, --, "{{ sf_offsite_time }}"]

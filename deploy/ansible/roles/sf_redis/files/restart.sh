@@ -27,7 +27,7 @@ if ! grep -qF "$settings" "$main" || ! grep -qE "^(masteruser|sentinel) " "$sett
   install -o redis -g redis -m 640 "$main.seed" "$main"
 fi
 sync "$main" "$main.seed" "$settings" /etc/redis
-rm -rf /var/lib/redis/{appendonlydir,dump.rdb}  # compat(0.4.0): its Redis kept these
+rm -rf /var/lib/redis/{appendonlydir,dump.rdb}  # stored(0.4.0): its Redis kept these
 systemctl start "$unit"
 install -D -m 600 /etc/redis/admin.password "$stamp.login"
 install -m 600 /dev/stdin "$stamp" <<< "$digest"

@@ -5,7 +5,7 @@ if [ -d "$FOLDER" ]; then
     # The timer must not switch between the checks.
     exec 9<"$FOLDER"
     flock 9
-    # compat(0.4.0): it kept no such copy.
+    # stored(0.4.0): it kept no such copy.
     if ! "$CHECK" && [ -e "$FOLDER/cert.pem" ] && [ ! -e "$FOLDER/issued.pem" ]; then
         cp -p "$FOLDER/cert.pem" "$FOLDER/issued.pem"
     fi

@@ -1,0 +1,12 @@
+---
+- name: Find out whether the wheel is of another release
+  hosts: control:hypervisors:network_nodes:database_nodes
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Compare the releases
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: plan_upgrade
+      when: sf_manage_services | bool

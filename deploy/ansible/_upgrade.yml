@@ -1,0 +1,31 @@
+---
+# Daemons of two releases never work together, so an upgrade stops all of them. Guests keep running.
+# The API's pause lasts from the last stop to the first start, so all else comes before or after.
+# After an interruption, each step is repeated: `upgrade-ledger` keeps its first backup.
+
+- name: Stop the old release, and upgrade the ledger
+  hosts: sf_upgrading
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    # The daemons read these files only at their start, and a value that the new release refuses causes no pause.
+    - name: Configure the host
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: configure
+
+    - name: Write the units
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: unit_files
+
+    - name: Switch to the new release
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: upgrade
+
+- name: Start the new release
+  ansible.builtin.import_playbook: _start.yml
+  vars:
+    sf_starting: sf_upgrading

@@ -1,0 +1,47 @@
+---
+- name: Announce the upgrade
+  ansible.builtin.debug:
+    msg: >-
+      Upgrade from release {{ (sf_history.stdout | from_json).recorded_release }} to
+      {{ sf_fleet_wheel | sf_wheel_release }}: all daemons stop meanwhile, and guests keep running.
+  when: inventory_hostname == sf_ledger_host
+
+- name: Install MariaDB's client
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: packages
+  vars:
+    sf_packages: "{{ sf_backup_packages }}"
+  when: inventory_hostname == sf_ledger_host and not sf_has_sqlite
+
+- name: Switch the release
+  when: not ansible_check_mode
+  block:
+    - name: Stop the daemons
+      ansible.builtin.import_tasks: stop.yml
+
+    - name: Back up the ledger, and migrate it
+      ansible.builtin.command:
+        argv: >-
+          {{ sf_as_ledger_user + ['/opt/sf/venvs/' ~ sf_venv ~ '/bin/fleet', '--json', 'ctl', 'upgrade-ledger',
+          sf_upgrade_backups, '--from-version', (sf_history.stdout | from_json).recorded_release.partition('+')[0]] }}
+        chdir: /
+      register: sf_upgraded
+      changed_when: true
+      when: inventory_hostname == sf_ledger_host
+
+    - name: Name the backup, and show the warnings of the migration
+      ansible.builtin.debug:
+        msg: "{{ sf_upgraded.stderr_lines + ['rollback.yml needs %(archive)s on %(host)s' % sf_upgrade_record] }}"
+      vars:
+        sf_upgrade_record: "{{ sf_upgraded.stdout | from_json }}"
+      when: inventory_hostname == sf_ledger_host
+
+    - name: Grant access to new tables
+      ansible.builtin.import_role:
+        name: sf_mariadb
+        tasks_from: grants
+      when: inventory_hostname == sf_ledger_host
+
+    - name: Use the new release
+      ansible.builtin.import_tasks: activate.yml

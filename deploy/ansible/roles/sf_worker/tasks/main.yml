@@ -1,7 +1,0 @@
----
-- name: Start sf-worker
-  ansible.builtin.import_role:
-    name: sf
-    tasks_from: units
-  vars:
-    sf_units: [sf-worker]
