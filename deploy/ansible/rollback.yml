@@ -24,7 +24,7 @@
       ansible.builtin.set_fact:
         sf_plan: >-
           {{ hostvars | sf_histories_of_run(ansible_play_hosts)
-          | sf_rollback_plan(undo_upgrade=sf_undo_upgrade | bool) }}
+          | sf_rollback_plan(groups.control, undo_upgrade=sf_undo_upgrade | bool) }}
       run_once: true
 
     - name: Require a way back  # noqa: run-once[task] - the plays use the linear strategy

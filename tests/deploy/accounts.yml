@@ -10,7 +10,6 @@
     sf_secrets_dir: "{{ inventory_dir }}"
     sf_addresses: {db: 127.0.0.1}
     sf_node_name: db
-    sf_node_tokens: true
     sf_has_galera: false
     sf_redis_nodes: {}
     folder: "{{ playbook_dir }}/../../deploy/ansible/roles"

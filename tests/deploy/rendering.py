@@ -31,6 +31,7 @@ def inventory(folder: Path, cases: list[dict[str, Any]], groups: list[str] | Non
     hosts = {f"host-{number}": NEEDED | case | connection for number, case in enumerate(cases)}
     path = folder / "hosts.yml"
     children = {group: {"hosts": hosts} for group in groups or ["hypervisors"]}
+    children.setdefault("control", {"hosts": {"control-0": NEEDED | connection}})
     path.write_text(yaml.safe_dump({"all": {"children": children}}))
     return path
 

@@ -33,7 +33,9 @@ from fleet.services.conditions import catalogue
 from fleet.services.inventory import nodes
 from fleet.services.operations.snapshots.snapshot_policy import PolicySweep
 from fleet.services.runtime import host_report
-from tests.deploy.roots import PLAYBOOKS, playbook
+from tests.compat.installation import RELEASES
+from tests.deploy.images import run
+from tests.deploy.roots import PLAYBOOKS, REPOSITORY, playbook
 from tests.servers import HOST, MariaDBServer
 from tests.support.databases.small_disk import SmallDisk
 from tests.support.rigs.api_load import Api, wait_for
@@ -54,7 +56,6 @@ c1
 c2 sf_api_workers=8
 [hypervisors]
 h[1:50]
-old[1:3] sf_node_tokens=false
 """
 
 
@@ -87,8 +88,8 @@ def rendered(tmp_path_factory):
     folder = tmp_path_factory.mktemp("accounts")
     for name, text in {"hosts": INVENTORY, "accounts.seed": SEED, "accounts.seed.old": OLD_SEED}.items():
         (folder / name).write_text(text)
-    run = playbook(Path(__file__).with_name("accounts.yml"), folder / "hosts", "--limit=db")
-    assert run.returncode == 0, run.output
+    done = playbook(Path(__file__).with_name("accounts.yml"), folder / "hosts", "--limit=db")
+    assert done.returncode == 0, done.output
     return json.loads((folder / "rendered.json").read_text())
 
 
@@ -127,8 +128,8 @@ def test_every_table_has_a_decision_for_each_daemon():
     assert all(set(accounts) == {"api", "reconciler"} for accounts in grants.values())
 
 
-def test_connections_count_control_processes_and_nodes_without_a_token(rendered):
-    assert rendered["connections"] == 100 + 40 * (2 + 8) + 20 * (2 + 3)
+def test_connections_count_control_processes(rendered):
+    assert rendered["connections"] == 100 + 40 * (2 + 8) + 20 * 2
 
 
 def test_api_names_a_full_disk_for_which_a_commit_of_the_reconciler_waits(rendered, monkeypatch):
@@ -172,6 +173,31 @@ def test_a_second_run_removes_extra_grants_and_a_third_changes_nothing(server, r
     assert as_root(server, rendered["grants"])
     assert sorted(map(sorted, as_root(server, "SHOW GRANTS FOR sf_reconciler"))) == sorted(map(sorted, before))
     assert as_root(server, rendered["accounts"] + rendered["grants"]) == []
+
+
+def test_grants_on_a_dropped_table_stay_for_a_rollback(server, rendered):
+    as_root(server, "CREATE TABLE gone (id INT); GRANT SELECT ON gone TO sf_api; DROP TABLE gone")
+
+    assert as_root(server, rendered["grants"]) == []
+
+    as_root(server, "REVOKE SELECT ON gone FROM sf_api")  # fails without the grant
+
+
+def test_last_release_keeps_its_grants_on_the_tables_that_stay():
+    """A rollback changes no grant."""
+    path = ROLE / "vars/main.yml"
+    earlier = run("git", "-C", REPOSITORY, "show", f"{RELEASES[-1].commit}:{path.relative_to(REPOSITORY)}")
+    before, today = (yaml.safe_load(text)["sf_mariadb_table_grants"] for text in (earlier, path.read_text()))
+
+    lost = [
+        (table, account, privilege)
+        for table in before.keys() & today.keys()
+        for account, privileges in before[table].items()
+        for privilege in privileges
+        if {privilege, privilege.partition(":")[0]}.isdisjoint(today[table][account])
+    ]
+
+    assert lost == []
 
 
 def test_both_passwords_work_during_a_rotation_and_only_with_verified_tls(server):

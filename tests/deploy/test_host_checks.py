@@ -2,7 +2,6 @@
 
 import json
 import re
-import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -71,9 +70,8 @@ def test_every_reason_against_a_host_is_reported(tmp_path: Path) -> None:
         "lost": {"found": installed},
         "renewed": {"found": installed, "sf_tls_new_ca": "true", "sf_auth_secret": "given"},
         "new": {"found": [], "sf_needs_installation": True, "release": "11.9", "user": 1000},
+        "tokenless": {"found": ["/etc/sf/config", "no-token", "knows-tokens"], "sf_needs_installation": True},
     }
-    with zipfile.ZipFile(tmp_path / "sf_fleet.whl", "w") as wheel:
-        wheel.writestr("fleet/ledger/migrations/versions/r0027_tenants.py", "")
     # These replace what the tasks read from the machine that runs the test.
     given = {
         "sf_found": {"stdout": "{{ found | join('\n') }}", "stdout_lines": "{{ found }}"},
@@ -86,12 +84,13 @@ def test_every_reason_against_a_host_is_reported(tmp_path: Path) -> None:
         "sf_supported_releases": ["Debian 12", "Ubuntu 24.04"],
         "sf_manage_hypervisor": True,
         "sf_control_host": "good",
-        "sf_fleet_wheel": str(tmp_path / "sf_fleet.whl"),
     }
 
     found = faults(tmp_path, "sf", "preflight", {"hypervisors": hosts, "redis": {"r1": {}}}, given)
 
-    assert set(found) == {"lost", "renewed", "new"}
+    assert set(found) == {"lost", "renewed", "new", "tokenless"}
+    [without_token] = found["tokenless"]
+    assert without_token.endswith("upgrade.md#switch-to-node-tokens")
     assert [re.findall(r"secrets/(\S+) is missing", line) for line in found["lost"]] == [[name] for name in SECRETS]
     remedy = "To replace it, write the output of `openssl rand -hex 32` into it"
     assert found["renewed"] == [

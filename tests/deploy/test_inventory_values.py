@@ -42,11 +42,6 @@ GOOD: list[tuple[str, Any, str]] = [
     ("sf_gpu_inventory", {}, ""),
     ("sf_node_custom_resources", {"licence": 4, "gbit": 25}, "NODE_CUSTOM_RESOURCES='gbit=25,licence=4'"),
     ("sf_node_labels", "rack=a,disk=ssd", "NODE_LABELS='rack=a,disk=ssd'"),
-    (
-        "sf_database_url",
-        'mysql+pymysql://fleet:a"b$c`d#e\\f@db/fleet',
-        "DATABASE_URL='mysql+pymysql://fleet:a\"b$c`d#e\\f@db/fleet'",
-    ),
 ]
 GOOD = sized(GOOD[::-4], soak=GOOD)  # each value costs a host
 NO_MAPPINGS: tuple[Any, ...] = ("lots", [], None, 4)

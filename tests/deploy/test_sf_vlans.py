@@ -22,7 +22,6 @@ def inventory_faults(**changes):
         "trunks": {"trunk": TRUNK},
         "bridges": {"br0": "eno3"},
         "networks": "lan=bridge:br0",
-        "wheel_format": "r0027",
     }
     return plugin["vlan_faults"](**values | changes)
 
@@ -62,7 +61,6 @@ def test_bad_id_is_refused(entry):
         ({"networks": ""}, "cannot be the default network"),
         ({"networks": "lan=bridge:trunk-20"}, "remove lan from sf_node_networks"),
         ({"networks": "trunk-20=user"}, "remove trunk-20 from sf_node_networks"),
-        ({"wheel_format": "r0026"}, "would open the VLANs to all tenants"),
     ],
 )
 def test_bad_inventory_is_refused(changes, expected):

@@ -110,11 +110,15 @@ def shell(site: PrivateNetwork, script: str) -> str:
     return site.run("bash", "-ec", prelude + script)
 
 
+def offer_wheels(site: PrivateNetwork) -> None:
+    """Kept hosts have only the wheels of their boot in /srv/wheels, and the pins may have changed since."""
+    shutil.copytree(images.wheelhouse(REFERENCE["c1"]), site.folder / "shared/wheels", dirs_exist_ok=True)
+
+
 def write_inventory(site: PrivateNetwork, page: str, heading: str) -> None:
     [write] = blocks(page, heading)
     shell(site, write)
-    # Kept hosts have only the wheels of their boot in /srv/wheels, and the pins may have changed since.
-    shutil.copytree(images.wheelhouse(REFERENCE["c1"]), site.folder / "shared/wheels", dirs_exist_ok=True)
+    offer_wheels(site)
     inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
     values = SMALL_HOSTS | {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
     fence = inventory["hypervisors"]["vars"].get("sf_fence")
@@ -149,9 +153,14 @@ def follow_checklist(site: PrivateNetwork) -> None:
 def install_checklist(site: PrivateNetwork) -> None:
     """The page's way for empty machines, which is quicker. On an installed site, it rolls out the present source."""
     images.build_wheel(site.inventory)
+    install_from(site, ROOT)
+
+
+def install_from(site: PrivateNetwork, checkout: Path) -> None:
+    """The checkout's wheel must be beside the inventory."""
     write_inventory(site, PAGE, "2. Write the inventory")
     [log_in] = blocks(TUTORIAL, "4. Log in")
-    shell(site, f"cd {ROOT}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml\n{log_in}")
+    shell(site, f"cd {checkout}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml\n{log_in}")
 
 
 def main() -> None:

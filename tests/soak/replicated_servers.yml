@@ -5,7 +5,6 @@
   any_errors_fatal: true
   vars:
     sf_node_name: n1
-    sf_node_tokens: true
     sf_addresses: "{{ dict(groups.all | zip(groups.all | map('extract', hostvars, 'ansible_host'))) }}"
   roles:
     - {role: sf_defaults, tags: always}

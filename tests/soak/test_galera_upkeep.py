@@ -6,17 +6,16 @@ import shutil
 import statistics
 import subprocess
 import sys
-import zipfile
 from itertools import pairwise
 
 import pytest
 import yaml
 
-from fleet.ledger.db import migrate
 from tests.deploy.container_hosts import SHARED_FOLDER, boot
 from tests.deploy.images import build_wheel
 from tests.deploy.patching import BOOT_ID, OFFER_UPGRADE, VERSION, everywhere, fleet, node_states
 from tests.deploy.roots import REPOSITORY
+from tests.soak.other_releases import with_next_format
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
@@ -37,13 +36,6 @@ while not select.select([sys.stdin], [], [], 2)[0]:
     except ClientError:
         pass
 print("system", time.monotonic())
-"""
-NEXT_REVISION = f"""
-from alembic import op
-revision = "r9000"
-down_revision = "{migrate.head()}"
-def upgrade():
-    op.create_index("probe", "namespaces", ["created_at"])
 """
 # The operator's own tasks run between the upgrade and the reboot. A new package of MariaDB restarts the server.
 OWN_TASKS = """
@@ -262,36 +254,16 @@ def test_backup_of_an_earlier_writer_is_restored_on_all_members(site):
     fleet(site, "instance create after-restore --cpus 1 --memory 128M --disk 1G --wait")
 
 
-def test_upgrade_changes_the_schema_and_is_undone_only_to_a_release_with_the_writer(site, tmp_path):
-    control = site.hosts["c1"]
+def test_upgrade_changes_the_schema_of_all_members_and_its_rollback_restores_it(site, tmp_path):
     (wheel,) = site.folder.glob("*.whl")
-    newer = shutil.copy(wheel, tmp_path)
-    with zipfile.ZipFile(newer, "a") as files:
-        files.writestr("fleet/ledger/migrations/versions/r9000_probe.py", NEXT_REVISION)
     before = everywhere(site, RELEASE)
 
-    with writing(site):
-        play(site, "rollout.yml", sf_fleet_wheel=newer)
-        upgraded = everywhere(site, RELEASE)
-        with looking_older(control, before["c1"]):
-            assert "cannot enforce one writer" in play(site, "rollback.yml", fails=True, sf_check_rollback=False)
-        assert everywhere(site, RELEASE) == upgraded
-        play(site, "rollback.yml")
-
+    play(site, "rollout.yml", sf_fleet_wheel=with_next_format(wheel, tmp_path))
     assert all("probe" in sql(host, "SHOW INDEX FROM namespaces") for host in site.hosts.values())
+
+    play(site, "rollback.yml", sf_rollback_confirmed=True)
+    assert all("probe" not in sql(host, "SHOW INDEX FROM namespaces") for host in site.hosts.values())
     assert everywhere(site, RELEASE) == before
-
-
-def test_wheel_without_the_writer_is_refused(site, tmp_path):
-    older = tmp_path / "older.whl"
-    with zipfile.ZipFile(older, "w") as files:
-        files.writestr("fleet/ledger/migrations/versions/r0022_last.py", "")
-
-    assert "cannot enforce one writer" in play(site, "rollout.yml", fails=True, sf_fleet_wheel=older)
-    use_groups(site, "replication", mariadb=())
-    own_database = {"sf_database_url": "mysql+pymysql://fleet:secret@c1/fleet", "sf_api_tls": True}
-    assert "cannot enforce one writer" in play(site, "rollout.yml", fails=True, sf_fleet_wheel=older, **own_database)
-    use_groups(site, "galera")
 
 
 def test_manual_leads_back_to_a_single_server_which_is_converted_again(site):
@@ -300,7 +272,6 @@ def test_manual_leads_back_to_a_single_server_which_is_converted_again(site):
     use_groups(site, "replication", mariadb=("c1",))
     archive = site.folder / "backup.zip"
     play(site, "restore.yml", sf_restore_from=archive, sf_restore_confirmed=True, sf_restore_rebuild=True)
-    fleet(site, "ctl check-rollback r0025")
 
     use_groups(site, "galera")
     with writing(site, pause_ratio_max=50):

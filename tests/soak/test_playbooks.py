@@ -1,18 +1,22 @@
 """The playbooks for a running fleet, on container hosts."""
 
+import contextlib
 import json
 import shutil
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.compat.installation import RELEASES
 from tests.deploy.container_hosts import boot, qemu_pids
-from tests.deploy.images import PIP, build_wheel, download, run
-from tests.deploy.roots import REPOSITORY, Run
+from tests.deploy.images import build_wheel
+from tests.deploy.roots import Run
 from tests.deploy.site import PrivateNetwork
 from tests.hypervisor.conftest import host_packages
+from tests.soak.other_releases import check_out
 
 __all__ = ["host_packages"]
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
@@ -221,23 +225,15 @@ def test_unsupported_release_and_lost_secrets_stop_the_run(site, tmp_path):
     assert done.output.count("PLAY [") == 1
 
 
-def check_out(commit: str, requirements: str, folder: Path) -> Path:
-    """Unpack a release and download its dependencies to `folder`/wheels. Return its own wheel."""
-    run("sh", "-c", 'git -C "$0" archive "$1" | tar -x -C "$2"', REPOSITORY, commit, folder)
-    run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, folder)
-    lines = (folder / requirements).read_text().splitlines()
-    pins = [line.split(";")[0].rstrip(" \\") for line in lines if "==" in line]
-    download(*PIP, "download", "--no-deps", "--python-version=3.11", "--dest", folder / "wheels", *pins)
-    (wheel,) = folder.glob("*.whl")
-    return wheel
-
-
-@pytest.mark.parametrize("commit", ["5c5a996", "764b247a"], ids=["0.1.0", "0.2.0"])
-def test_installation_of_a_release_is_upgraded_and_rolled_back(commit, wheel, host_packages, tmp_path):
-    old = check_out(commit, "requirements/run.txt", tmp_path)
+@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.name)
+def test_installation_of_a_release_is_upgraded_and_rolled_back(release, wheel, host_packages, tmp_path):
+    old = check_out(release.commit, "requirements/run.txt", tmp_path)
     with boot({"c1": 12, "h1": 12}) as site:
         site.write_inventory(
-            sf_node_networks="default=user", sf_node_cpu_reservation_threads=0, sf_node_disk_reservation_gb=1
+            sf_node_networks="default=user",
+            sf_node_cpu_reservation_threads=0,
+            sf_node_disk_reservation_gb=1,
+            sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
         )
         for host in site.hosts.values():
             shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
@@ -247,126 +243,23 @@ def test_installation_of_a_release_is_upgraded_and_rolled_back(commit, wheel, ho
         [guest_pid] = qemu_pids(site.hosts["h1"])
 
         play(site, "rollout.yml", sf_fleet_wheel=wheel)
+        play(site, "site.yml", sf_fleet_wheel=wheel)
         assert all(now != before[name] for name, now in everywhere(site, RELEASE).items())
-        fleet(site, "ctl audit-domains")
-
-        upgraded = everywhere(site, RELEASE)
-        fleet(site, "node update h1 --resource licence=1")
-        fleet(site, "instance resize web --resource licence=1 --wait")
-        for limit in ("--limit=all", "--limit=h1"):
-            refusal = play(site, "rollback.yml", limit, fails=True).output.rpartition("TASK")[2]
-            assert "custom resources" in refusal
-            assert everywhere(site, RELEASE) == upgraded
-        fleet(site, "instance resize web --resource licence=0 --wait")
-
-        play(site, "rollback.yml")
-        assert everywhere(site, RELEASE) == before
-        fleet(site, "ctl audit-domains")
-        assert qemu_pids(site.hosts["h1"]) == [guest_pid]
-
-
-def test_single_server_is_upgraded_from_0_3_0_and_goes_back_in_both_ways(wheel, host_packages, tmp_path):
-    """One host has MariaDB, Redis, the control plane and a real guest."""
-    old_wheel = check_out("63217bf3", "requirements/run.txt", tmp_path)
-    old = {"sf_fleet_wheel": old_wheel, "sf_fleet_find_links": "/srv/old"}
-    with boot({"c1": 12}) as site:
-        host = site.hosts["c1"]
-        site.write_inventory(
-            sf_node_cpu_reservation_threads=0,
-            sf_node_disk_reservation_gb=1,
-            sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
-        )
-        groups = yaml.safe_load((site.inventory / "hosts.yml").read_text())
-        (site.inventory / "hosts.yml").write_text(yaml.safe_dump(groups | {"hypervisors": {"hosts": {"c1": {}}}}))
-        shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
-        play(site, tmp_path / "deploy/ansible/site.yml", **old)
-        add_guest(site, host_packages)
-        before = host.run(RELEASE)
-        [guest_pid] = qemu_pids(host)
-
-        play(site, "rollout.yml", sf_fleet_wheel=wheel)
-        play(site, "site.yml", sf_fleet_wheel=wheel)
-        upgraded = host.run(RELEASE)
-        assert upgraded != before
+        assert "run rollback.yml" in play(site, "rollout.yml", fails=True, sf_fleet_wheel=old).output
         fleet(site, "instance create newer --image tiny --memory 128M --disk 1G --wait")
-
-        fleet(site, "namespace create shop")
-        fleet(site, "quota set shop --cpus 4")
-        assert "fleet quota unset" in play(site, "rollback.yml", fails=True).output
-        assert "fleet quota unset" in play(site, "rollout.yml", fails=True, **old).output
-        assert host.run(RELEASE) == upgraded
-        fleet(site, "quota unset shop")
-        fleet(site, "ctl prepare-rollback r0022")
-
-        play(site, "rollback.yml")
-        assert host.run(RELEASE) == before
         fleet(site, "ctl audit-domains")
-        fleet(site, "instance fork newer --name copy --wait")
-        fleet(site, "instance delete copy --wait")
 
-        # After a later change of the configuration, only a roll-out of the old wheel leads back.
-        play(site, "rollout.yml", sf_fleet_wheel=wheel)
-        play(site, "rollout.yml", **old)
-        assert "0.3.0" in host.run("/opt/sf/venv/bin/fleet --version")
-        fleet(site, "instance stop newer --force --wait")
-        fleet(site, "instance start newer --wait")
-        fleet(site, "ctl audit-domains")
-        fleet(site, "ctl verify-ledger")
-        host.run("systemctl start sf-backup")
-        assert guest_pid in qemu_pids(host)
-
-
-def test_installation_of_0_4_0_is_upgraded_and_goes_back_only_without_new_features(wheel, host_packages, tmp_path):
-    old_wheel = check_out("2c87721d", "requirements/run.txt", tmp_path)
-    old = {"sf_fleet_wheel": old_wheel, "sf_fleet_find_links": "/srv/old"}
-    with boot({"c1": 12, "h1": 12}) as site:
-        site.write_inventory(
-            sf_node_cpu_reservation_threads=0,
-            sf_node_disk_reservation_gb=1,
-            sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
-        )
-        for host in site.hosts.values():
-            shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
-        play(site, tmp_path / "deploy/ansible/site.yml", **old)
-        add_guest(site, host_packages)
-        fleet(site, "snapshot create web --name before --wait")
-        before = everywhere(site, RELEASE)
-        [guest_pid] = qemu_pids(site.hosts["h1"])
-
-        play(site, "rollout.yml", sf_fleet_wheel=wheel)
-        play(site, "site.yml", sf_fleet_wheel=wheel)
-        upgraded = everywhere(site, RELEASE)
-        fleet(site, "instance create newer --snapshot before --notes 'ask Ann' --wait")
-        assert "--notes" in play(site, "rollback.yml", fails=True).output
-        assert everywhere(site, RELEASE) == upgraded
-        fleet(site, "instance update newer --notes ''")
-
-        play(site, "rollback.yml")
+        play(site, "rollback.yml", sf_undo_upgrade=True, sf_rollback_confirmed=True)
         assert everywhere(site, RELEASE) == before
         fleet(site, "ctl audit-domains")
-
-        # After a later change of the configuration, only a roll-out of the old wheel leads back.
-        notify = {"sf_notify": ["json://127.0.0.1:9/"]}
-        heartbeat = {"sf_notify_heartbeat_url": "http://127.0.0.1:9/"}
-        play(site, "rollout.yml", sf_fleet_wheel=wheel, **notify, **heartbeat)
-        assert "take sf_notify out" in play(site, "rollout.yml", fails=True, **old).output
-        play(site, "site.yml", sf_fleet_wheel=wheel, **heartbeat)
-        refusal = play(site, "rollout.yml", fails=True, **old).output.rpartition("TASK")[2]
-        assert "without sf_notify_heartbeat_url" in refusal
-        play(site, "site.yml", sf_fleet_wheel=wheel)
-        play(site, "rollout.yml", **old)
-
-        assert "0.4.0" in site.hosts["c1"].run("/opt/sf/venv/bin/fleet --version")
-        fleet(site, "instance stop newer --force --wait")
-        fleet(site, "instance start newer --wait")
-        fleet(site, "ctl audit-domains")
-        fleet(site, "ctl verify-ledger")
-        site.hosts["c1"].run("systemctl start sf-backup")
+        assert fleet(site, "instance show newer")["state"] == "running"
         assert guest_pid in qemu_pids(site.hosts["h1"])
 
 
-def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
-    old = check_out("3580f2e", "requirements.txt", tmp_path)
+@contextlib.contextmanager
+def fleet_without_tokens(commit: str, requirements: str, checkout: Path) -> Iterator[PrivateNetwork]:
+    """One host of an earlier release, whose node logs in to the database."""
+    old = check_out(commit, requirements, checkout)
     with boot({"c1": 12}) as site:
         host = site.hosts["c1"]
         host.run("systemctl start redis-server")
@@ -377,26 +270,48 @@ def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
         )
         groups = {group: {"hosts": {"c1": {}}} for group in ("control", "hypervisors")}
         (site.inventory / "hosts.yml").write_text(yaml.safe_dump(groups))
-        shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
-        play(site, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
+        shutil.copytree(checkout / "wheels", host.path("/srv/old"))
+        play(site, checkout / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
         host.run("/opt/sf/venv/bin/fleet --key-file /var/lib/sf/admin.key node register")
-        before = host.run(RELEASE)
+        yield site
 
-        assert "redis://" not in play(site, "site.yml", sf_fleet_wheel=wheel).output
-        assert host.run(RELEASE) != before
-        fleet(site, "ctl audit-domains")
 
-        play(site, "rollback.yml")
-        assert host.run(RELEASE) == before
+def assert_refused_unchanged(site: PrivateNetwork, wheel: Path) -> None:
+    state = f"{RELEASE}; {PIDS}; ls -R /etc/sf /opt/sf/wheels"
+    before = everywhere(site, state)
+    for playbook in ("rollout.yml", "site.yml"):
+        assert "switch-to-node-tokens" in play(site, playbook, fails=True, sf_fleet_wheel=wheel).output
+    assert everywhere(site, state) == before
 
-        # Away from its old roles, the old playbook is an operator's own that applies today's.
-        own = shutil.copy(tmp_path / "deploy/ansible/site.yml", tmp_path)
-        play(site, own, sf_fleet_wheel=wheel)
-        assert host.run(RELEASE) != before
-        fleet(site, "ctl audit-domains")
-        assert play(site, own, sf_fleet_wheel=wheel).counts("c1")["changed"] == 0
 
-        play(site, "site.yml", sf_fleet_wheel=wheel, sf_api_tls=True)
-        environments = " ".join(f"/proc/{host.unit(unit, 'MainPID')}/environ" for unit in ("sf-worker", "sf-resources"))
-        assert host.run(f"grep -l DATABASE_URL /etc/sf/config {environments}", check=False) == ""
-        fleet(site, "ctl audit-domains")
+def assert_node_works_with_its_token(site: PrivateNetwork) -> None:
+    host = site.hosts["c1"]
+    environments = " ".join(f"/proc/{host.unit(unit, 'MainPID')}/environ" for unit in ("sf-worker", "sf-resources"))
+    assert host.run(f"grep -l DATABASE_URL /etc/sf/config {environments}", check=False) == ""
+    assert host.run("ls /etc/pki/libvirt", check=False) == ""
+    fleet(site, "ctl audit-domains")
+
+
+def test_fleet_without_tokens_is_upgraded_only_after_the_steps_of_the_manual(wheel, tmp_path):
+    with fleet_without_tokens(RELEASES[-1].commit, "requirements/run.txt", tmp_path) as site:
+        assert_refused_unchanged(site, wheel)
+
+        [old] = tmp_path.glob("*.whl")
+        steps = {"sf_api_tls": True, "sf_manage_hypervisor": False}
+        play(site, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old", **steps)
+        before = everywhere(site, RELEASE)
+        play(site, "rollout.yml", sf_fleet_wheel=wheel, **steps)
+        assert_node_works_with_its_token(site)
+
+        play(site, "rollback.yml", sf_rollback_confirmed=True, **steps)
+        assert everywhere(site, RELEASE) == before
+
+
+def test_preview_gets_its_tokens_with_the_upgrade(wheel, tmp_path):
+    with fleet_without_tokens(RELEASES[0].commit, "requirements.txt", tmp_path) as site:
+        assert_refused_unchanged(site, wheel)
+
+        assert "redis://" not in play(site, "site.yml", sf_fleet_wheel=wheel, sf_manage_hypervisor=False).output
+
+        assert_node_works_with_its_token(site)
+        assert "no way back" in play(site, "rollback.yml", fails=True, sf_manage_hypervisor=False).output

@@ -32,7 +32,7 @@ class Guest:
         """Wait until the guest answers. Its port is new after each start and each migration."""
 
         def answers() -> bool:
-            shown = self.fleet.api.get(f"/instances/{self.name}")
+            shown = self.fleet.instance(self.name)
             self.uuid = shown["uuid"]
             self.host = self.fleet.site.hosts[shown["node"]]
             self.port = shown.get("ports", {}).get("22", "").partition(":")[2]
@@ -74,6 +74,9 @@ class ThreeHosts:
         secrets = self.site.inventory / "secrets"
         urls = [f"https://{address}:13000" for address in addresses]
         return Client(urls, key=(secrets / "admin.key").read_text(), ca_file=secrets / "ca.pem", **options)
+
+    def instance(self, name: str) -> dict:
+        return self.api.get(f"/instances/{name}")
 
     def others(self, host: ContainerHost) -> list[ContainerHost]:
         return [other for other in self.hosts if other is not host]

@@ -82,7 +82,7 @@ def running_hosts(histories: Histories, *, unless_on: str | None = None) -> list
     return [name for name, host in histories.items() if _has_daemons_up(host) and host["release"] != unless_on]
 
 
-def rollback_plan(histories: Histories, *, undo_upgrade: bool) -> RollbackPlan:
+def rollback_plan(histories: Histories, control: Iterable[str], *, undo_upgrade: bool) -> RollbackPlan:
     """Undo the last roll-out, or with `undo_upgrade` the last upgrade."""
     unfinished = [host for host in histories.values() if not host["finished"]]
     last = {host["rollout"] for host in unfinished or [max(histories.values(), key=lambda host: host["time"])]}
@@ -94,7 +94,15 @@ def rollback_plan(histories: Histories, *, undo_upgrade: bool) -> RollbackPlan:
         return _upgrade_undone(histories)
     if not any(host["rollout"] for host in histories.values()):
         return RollbackPlan(hosts=[], release=None, faults=["no host has an earlier release or configuration"])
-    return RollbackPlan(hosts=changed, release=None, faults=[])
+    after = {name: host["earlier_venv" if name in changed else "venv"] for name, host in histories.items()}
+    left = {histories[name]["venv"] for name in control if name in changed and after[name] != histories[name]["venv"]}
+    faults = [
+        f"{name} was added or changed after the roll-out, so it would keep the wheel that the API leaves. "
+        f"Roll out the earlier wheel instead, or stop fleet there and add --limit '!{name}'"
+        for name, venv in after.items()
+        if venv in left
+    ]
+    return RollbackPlan(hosts=changed, release=None, faults=faults)
 
 
 def _upgrade_undone(histories: Histories) -> RollbackPlan:
