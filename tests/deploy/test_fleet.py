@@ -332,7 +332,7 @@ def test_no_secret_in_arguments_logs_or_world_readable_files(site):
 
 @pytest.mark.soak
 def test_machine_image_has_enabled_units_and_starts_nothing(wheel):
-    with boot({"h1": 12}) as site:
+    with boot({"c1": 12, "h1": 12}) as site:
         site.write_inventory(
             sf_fleet_wheel=str(wheel),
             sf_manage_services=False,
@@ -340,6 +340,8 @@ def test_machine_image_has_enabled_units_and_starts_nothing(wheel):
             sf_database_url="mysql+pymysql://fleet:p#ss$word@127.0.0.1/fleet",
             sf_redis_url="redis://127.0.0.1:6379/0",
         )
+        groups = {"control": {"hosts": {"c1": {}}}, "hypervisors": {"hosts": {"h1": {}}}}
+        (site.inventory / "hosts.yml").write_text(json.dumps(groups))
         roll_out(site)
         host = site.hosts["h1"]
 

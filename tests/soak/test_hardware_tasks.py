@@ -12,7 +12,10 @@ pytestmark = pytest.mark.timeout(3600)
 TASKS = """
 - hosts: hypervisors
   gather_facts: false
-  roles: [sf]
+  tasks:
+    - ansible.builtin.include_role: {name: sf, tasks_from: "{{ sf_step }}"}
+      loop: [check, preflight, generate, install, configure, activate]
+      loop_control: {loop_var: sf_step}
 """
 CELLS = "/sys/devices/system/node"
 POOL = f"{CELLS}/node0/hugepages/hugepages-1048576kB"
@@ -30,7 +33,7 @@ PAGES = {"sf_node_huge_pages": {"1G": {0: 2}}}
 
 @pytest.fixture(scope="module")
 def site():
-    with boot({"h1": 12}) as site:
+    with boot({"c1": 12, "h1": 12}) as site:
         site.write_inventory(
             sf_fleet_wheel=str(build_wheel(site.folder)),
             sf_database_url="sqlite:////var/lib/sf/fleet.db",

@@ -1,6 +1,13 @@
 ---
 # Changes nothing.
 
+# The ledger may have been converted since the upgrade, and such a release would write on several members.
+- name: Require a release that enforces one writer on Galera
+  ansible.builtin.assert:
+    that: not sf_has_galera or sf_plan.release | sf_ledger_format >= 'r0026'
+    fail_msg: release {{ sf_plan.release }} cannot run on Galera; see docs/operator/convert-to-galera.md#go-back
+    quiet: true
+
 - name: Check the ledger
   when: sf_upgraded_control != []
   block:

@@ -38,5 +38,5 @@
     msg: >-
       WARNING: {{ inventory_hostname }} has this fleet's network default=user, on which guests reach the host's loopback
       services. A new fleet gets default=libvirt:default. Set sf_node_networks to one of them;
-      see docs/operator/upgrade.md.
+      see docs/operator/older-releases.md.
   when: sf_node_networks == 'default=user' and 'sf_node_networks' not in hostvars[inventory_hostname]
