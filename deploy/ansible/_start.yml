@@ -1,9 +1,9 @@
 ---
-# Starts the stopped daemons of the group that sf_starting names. The reconcilers come last, so that they find no
-# silent node, however long the other steps take.
+# Starts the daemons after an upgrade or its rollback has stopped them. The reconcilers come last, so that they find
+# no silent node, however long the other steps take.
 
 - name: Start the APIs
-  hosts: "{{ sf_starting }}"
+  hosts: sf_switching
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
@@ -23,7 +23,7 @@
 
 # Each release has rules of its own.
 - name: Give each node its Redis account
-  hosts: "{{ 'redis' if sf_starting in groups else '!all' }}"
+  hosts: "{{ 'redis' if 'sf_switching' in groups else '!all' }}"
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
@@ -36,7 +36,7 @@
       when: not ansible_check_mode
 
 - name: Start the nodes, and then the reconcilers
-  hosts: "{{ sf_starting }}"
+  hosts: sf_switching
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0

@@ -3,7 +3,7 @@
 # its backup is loaded, and the hosts keep the earlier release's files until the last task.
 
 - name: Stop the new release, and load the upgrade's backup
-  hosts: sf_undoing_upgrade
+  hosts: sf_switching
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
@@ -21,11 +21,9 @@
 
 - name: Start the earlier release
   ansible.builtin.import_playbook: _start.yml
-  vars:
-    sf_starting: sf_undoing_upgrade
 
 - name: Finish the rollback
-  hosts: sf_undoing_upgrade
+  hosts: sf_switching
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0

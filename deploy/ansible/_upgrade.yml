@@ -4,7 +4,7 @@
 # After an interruption, each step is repeated: `upgrade-ledger` keeps its first backup.
 
 - name: Stop the old release, and upgrade the ledger
-  hosts: sf_upgrading
+  hosts: sf_switching
   gather_facts: false
   any_errors_fatal: true
   max_fail_percentage: 0
@@ -27,5 +27,3 @@
 
 - name: Start the new release
   ansible.builtin.import_playbook: _start.yml
-  vars:
-    sf_starting: sf_upgrading

@@ -41,7 +41,7 @@
 
     - name: Select the hosts that switch at once
       ansible.builtin.group_by:
-        key: sf_undoing_upgrade
+        key: sf_switching
       when: sf_plan.release is not none
       changed_when: false
 
@@ -50,7 +50,7 @@
 
 # The reverse of a roll-out.
 - name: Roll back the nodes
-  hosts: hypervisors:network_nodes:database_nodes:!control:!sf_undoing_upgrade
+  hosts: hypervisors:network_nodes:database_nodes:!control:!sf_switching
   gather_facts: false
   serial: "{{ sf_nodes_serial | default(hostvars.localhost.sf_nodes_serial) | default('25%') }}"
   any_errors_fatal: true
@@ -72,7 +72,7 @@
         tasks_from: restart
 
 - name: Roll back the control hosts
-  hosts: control:!sf_undoing_upgrade
+  hosts: control:!sf_switching
   gather_facts: false
   serial: 1
   any_errors_fatal: true

@@ -31,9 +31,15 @@ def inventory(folder: Path, cases: list[dict[str, Any]], groups: list[str] | Non
     hosts = {f"host-{number}": NEEDED | case | connection for number, case in enumerate(cases)}
     path = folder / "hosts.yml"
     children = {group: {"hosts": hosts} for group in groups or ["hypervisors"]}
-    children.setdefault("control", {"hosts": {"control-0": NEEDED | connection}})
     path.write_text(yaml.safe_dump({"all": {"children": children}}))
     return path
+
+
+def add_control_host(path: Path) -> None:
+    """The check of the values requires one."""
+    content = yaml.safe_load(path.read_text())
+    content["all"]["children"].setdefault("control", {"hosts": {"control-0": NEEDED | {"ansible_connection": "local"}}})
+    path.write_text(yaml.safe_dump(content))
 
 
 def render(
@@ -43,6 +49,7 @@ def render(
     (folder / "render.yml").write_text(RENDER)
     (folder / "out").mkdir()
     hosts = inventory(folder, cases, groups, ansible_connection="local")
+    add_control_host(hosts)
     values = {"sf_fleet_wheel": str(wheel), "folder": str(folder / "out"), "machine_memory_mb": memory_mb}
     done = playbook(folder / "render.yml", hosts, "-e", json.dumps(values))
     assert done.returncode == 0, done.output[-4000:]

@@ -15,7 +15,7 @@ from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
 from fleet.model.config_value import Scope
 from fleet.model.fence_devices import parse_devices
-from tests.deploy.rendering import RENDER, inventory, render
+from tests.deploy.rendering import RENDER, add_control_host, inventory, render
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 from tests.support.scale.sizes import sized
 
@@ -127,6 +127,7 @@ def test_host_of_both_groups_gets_both_users_of_ceph(tmp_path: Path, some_wheel:
 def test_label_that_yaml_may_have_changed_is_kept_with_a_warning(tmp_path: Path, some_wheel: Path) -> None:
     (tmp_path / "render.yml").write_text(RENDER)
     hosts = inventory(tmp_path, [{"sf_node_labels": {"gpu": True}}], ansible_connection="local")
+    add_control_host(hosts)
     values = {"sf_fleet_wheel": str(some_wheel), "folder": str(tmp_path), "machine_memory_mb": 16384}
 
     done = playbook(tmp_path / "render.yml", hosts, "-e", json.dumps(values))

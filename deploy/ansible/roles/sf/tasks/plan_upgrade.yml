@@ -1,5 +1,5 @@
 ---
-# Changes nothing. In an upgrade, it puts the hosts of the run into the group sf_upgrading.
+# Changes nothing. In an upgrade, it puts the hosts of the run into the group sf_switching.
 
 - name: Read the hosts' releases
   ansible.builtin.import_tasks: history.yml
@@ -48,6 +48,6 @@
 
 - name: Select the hosts of an upgrade
   ansible.builtin.group_by:
-    key: sf_upgrading
+    key: sf_switching
   when: sf_is_upgrade
   changed_when: false

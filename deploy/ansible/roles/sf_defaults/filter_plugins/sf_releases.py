@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypedDict
 
+# fleet need not be installed on the controller.
 sys.path.insert(0, str(Path(__file__).resolve().parents[5] / "src"))
 
-# ruff: noqa: E402 - fleet need not be installed on the controller
-from fleet.release import RELEASE
+from fleet.release import RELEASE, is_older
 
 Histories = Mapping[str, Mapping[str, Any]]
 
@@ -28,7 +28,7 @@ class RollbackPlan(TypedDict):
 
 
 def wheel_release(path: str) -> str:
-    """Empty for a file that is not fleet's wheel, which the installation refuses."""
+    """Empty for a file that is not fleet's wheel."""
     if not zipfile.is_zipfile(path):
         return ""
     with zipfile.ZipFile(path) as wheel:
@@ -64,16 +64,19 @@ def is_upgrade(histories: Histories, control: Iterable[str], release: str) -> bo
 
 def release_faults(histories: Histories, release: str) -> list[str]:
     """Return the reasons why these hosts cannot get a wheel of the release."""
-    if _order(release) < _order(RELEASE):
-        return [
+    if not release:
+        return ["sf_fleet_wheel is not a wheel of fleet"]
+    if is_older(release, RELEASE):
+        fault = (
             f"sf_fleet_wheel is of release {release}, and these playbooks are of {RELEASE}; name the wheel of this "
             "checkout, or use the checkout of that wheel. To undo an upgrade, run rollback.yml"
-        ]
+        )
+        return [fault]
     faults = []
     for name, host in histories.items():
         if host["is_rolling_back"]:
             faults.append(f"{name}: a rollback is unfinished; run rollback.yml again")
-        elif _order(host["release"]) > _order(release):
+        elif is_older(release, host["release"]):
             faults.append(f"{name} has the newer release {host['release']}; to undo an upgrade, run rollback.yml")
     return faults
 
@@ -110,7 +113,7 @@ def _upgrade_undone(histories: Histories) -> RollbackPlan:
     if not upgraded:
         fault = "these playbooks have upgraded none of the hosts; use the checkout of the release that the hosts run"
         return RollbackPlan(hosts=[], release=None, faults=[fault])
-    release = max((histories[name]["release_before_upgrade"] for name in upgraded), key=_order)
+    release = max((histories[name]["release_before_upgrade"] for name in upgraded), key=ledger_format)
     faults = [
         f"{name} has no files of release {release}, because it was added later or missed an upgrade. Move its guests "
         f"away, run `systemctl disable --now sf.target` there, and add --limit '!{name}'"
@@ -124,11 +127,6 @@ def _upgrade_undone(histories: Histories) -> RollbackPlan:
 
 def _has_daemons_up(history: Mapping[str, Any]) -> bool:
     return not {"active", "activating"}.isdisjoint(history["daemon_states"].split())
-
-
-def _order(release: str) -> tuple[str, list[int]]:
-    version = release.rpartition("+")[0]
-    return ledger_format(release), [int(number) for number in re.findall(r"\d+", version)]
 
 
 class FilterModule:
