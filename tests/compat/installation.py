@@ -33,6 +33,7 @@ THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 FOURTH = Release("0.3.0", "63217bf3", "r0022", has_node_tokens=True)
 FIFTH = Release("0.4.0", "2c87721d", "r0027", has_node_tokens=True)
 SIXTH = Release("0.5.0", "35f31f73", "r0035", has_node_tokens=True)
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",

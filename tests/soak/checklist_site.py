@@ -154,13 +154,14 @@ def install_checklist(site: PrivateNetwork) -> None:
     """The page's way for empty machines, which is quicker. On an installed site, it rolls out the present source."""
     images.build_wheel(site.inventory)
     install_from(site, ROOT)
+    [log_in] = blocks(TUTORIAL, "4. Log in")
+    shell(site, log_in)
 
 
 def install_from(site: PrivateNetwork, checkout: Path) -> None:
     """The checkout's wheel must be beside the inventory."""
     write_inventory(site, PAGE, "2. Write the inventory")
-    [log_in] = blocks(TUTORIAL, "4. Log in")
-    shell(site, f"cd {checkout}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml\n{log_in}")
+    shell(site, f"cd {checkout}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml")
 
 
 def main() -> None:

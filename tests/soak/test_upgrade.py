@@ -89,6 +89,7 @@ def site(tmp_path_factory):
             shutil.copy(check_out(LAST.commit, "requirements/run.txt", checkout), site.inventory)
             shutil.copytree(checkout / "wheels", site.folder / "shared/wheels", dirs_exist_ok=True)
             checklist_site.install_from(site, checkout)
+            shutil.copy(site.hosts["c1"].path("/var/lib/sf/admin.key"), site.inventory / "secrets")
         yield site
 
 
