@@ -14,7 +14,7 @@ from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger.fleet_setup import rows
 
 OTHERS = pytest.mark.parametrize(
-    ("other", "advice"), [("r0009", "r0009.*fleet ctl migrate-db"), ("r9999", "r9999.*upgrade this host")]
+    ("other", "advice"), [("r0009", "r0009.*fleet ctl upgrade-ledger"), ("r9999", "r9999.*upgrade this host")]
 )
 
 

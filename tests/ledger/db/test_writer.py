@@ -33,6 +33,8 @@ from tests.provision import MARIADB_DUMP, required
 from tests.servers import free_port, wait_until
 from tests.support.databases.galera import GaleraCluster
 from tests.support.databases.reflected_schema import reflected
+from tests.support.ledger.fleet_setup import execute
+from tests.support.ledger.upgrades import LAST_FORMAT, upgrade_site
 from tests.support.scale.sizes import sized
 from tests.support.services import placement_setup
 
@@ -420,6 +422,21 @@ def test_backup_loads_after_writer_has_changed(cluster, ledger, tmp_path):
     for member in cluster.members:
         assert member.sql("SELECT COUNT(*) FROM instances", database=ledger.url.database) == ((2,),)
     assert not verify(ledger).differences
+
+
+def test_upgrade_is_rolled_back_after_writer_has_changed(cluster, tmp_path, monkeypatch, capsys):
+    with upgrade_site(cluster.url(cluster.create_database()), tmp_path, monkeypatch, capsys) as site:
+        migrate.run_alembic(site.db, LAST_FORMAT)
+        execute(site.db, "INSERT INTO namespaces (name, created_at) VALUES ('system', 1)")
+        before = site.contents()
+        backup = site.upgrade()
+        hand_over(site.db)
+
+        assert site.roll_back(backup)["is_unchanged"]
+
+        cluster.wait_until_whole()
+        assert site.contents() == before
+        assert not site.roll_back(backup)["is_loaded_now"]
 
 
 def take_over(cluster, name):

@@ -25,7 +25,7 @@ class Release:
 
     def cli(self, *arguments: str) -> tuple[str, ...]:
         """Start it where its script `fleet` does."""
-        has_entry = self.folder is None or (self.folder / "fleet/cli/entry.py").exists()  # compat(0.4.0): it has none
+        has_entry = self.folder is None or (self.folder / "fleet/cli/entry.py").exists()  # 0.4.0 has none
         module = "entry" if has_entry else "app"
         return self.python("-c", f"from fleet.cli.{module} import main; raise SystemExit(main())", *arguments)
 

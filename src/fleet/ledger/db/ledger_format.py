@@ -31,7 +31,7 @@ def require_own(found: str | None) -> None:
     if found < LEDGER_FORMAT:
         raise DatabaseUnavailable(
             f"the ledger has format {found}, and this release needs {LEDGER_FORMAT}; run the ledger's release on this "
-            "host, or upgrade the whole fleet: `rollout.yml` stops all daemons and runs `fleet ctl migrate-db`"
+            "host, or upgrade the whole fleet: `rollout.yml` stops all daemons and runs `fleet ctl upgrade-ledger`"
         )
     if found > LEDGER_FORMAT:
         raise DatabaseUnavailable(

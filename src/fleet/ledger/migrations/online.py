@@ -40,7 +40,7 @@ def online_ddl(connection: Connection) -> Iterator[None]:
             return True
         raise DatabaseUnavailable(
             f"another session, such as a backup or an open transaction, blocks `{statement.strip().splitlines()[0]}`; "
-            "run `fleet ctl migrate-db` again when it has ended"
+            "run the command again when it has ended"
         )
 
     event.listen(connection.engine, "do_execute", execute)

@@ -1,4 +1,4 @@
-"""Undoes an upgrade: loads its backup without migrating it (docs/adr/0079).
+"""Undoes an upgrade: loads its backup without migrating it (docs/adr/0080).
 
 | step                                        | after an interruption, the next run                        |
 |---------------------------------------------|------------------------------------------------------------|

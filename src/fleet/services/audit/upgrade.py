@@ -1,4 +1,4 @@
-"""Brings the ledger to this release's format, with a backup that a rollback can load (docs/adr/0079).
+"""Brings the ledger to this release's format, with a backup that a rollback can load (docs/adr/0080).
 
 | a run finds                                                     | it                                           |
 |-----------------------------------------------------------------|----------------------------------------------|
