@@ -21,7 +21,8 @@ The key comes from `--key-file`, `FLEET_KEY` or `FLEET_KEY_FILE`. The admin's ke
 `fleet` needs an API of [its own release or a newer one](python.md#releases).
 With an older one, it changes nothing and exits 1.
 
-Exit codes: 0 done, 1 refused, 2 invalid usage or configuration, 3 service unreachable, 130 interrupted. `fleet ctl check-rollback` also uses 4.
+Exit codes: 0 done, 1 refused, 2 invalid usage or configuration, 3 service unreachable, 130 interrupted.
+`fleet ctl check-rollback` also uses 4.
 A 429 or 503 response is retried after its `Retry-After`: at most 8 times, and for at most 5 minutes in total.
 A refused login is not retried.
 
