@@ -49,6 +49,7 @@ IN_ALL_TABLES = {
     "namespace": NAMESPACE,
     "created_at": EARLIER,
 }
+TOKEN_COLUMNS = ("token_digest", "token_hash")  # the peer of the benchmarks has the second name
 COLUMNS = """
     SELECT column_name FROM information_schema.columns
     WHERE table_schema = DATABASE() AND table_name = %s AND is_generated = 'NEVER'
@@ -130,7 +131,7 @@ def _copy_rows(cursor: Cursor, copies: int, token: str) -> None:
         return
     token_hash = f"CONCAT('sha256$', SHA2(REPLACE('{token}', '{ORIGINAL}', {NAME}), 256))"
     for table, own in COPIED.items():
-        changed = {**IN_ALL_TABLES, "token_digest": token_hash, **own}
+        changed = {**IN_ALL_TABLES, **dict.fromkeys(TOKEN_COLUMNS, token_hash), **own}
         cursor.execute(COLUMNS, (table,))
         columns = [name for (name,) in cursor.fetchall()]
         listed = ", ".join(f"`{name}`" for name in columns)
