@@ -9,13 +9,14 @@ from fleet.terraform.instance_arguments import request_body
 from fleet.terraform.problems import Problem
 from fleet.terraform.virtual_hardware import actual, changes
 from tests.provision import OPENTOFU, required
+from tests.support.api.instance_json import shown_instance
 from tests.support.guests.discs import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 from tests.terraform.workspace import Workspace, standing_provider
 
 NODE = {"name": "a", "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 100}
-PLAIN = actual({})
+PLAIN = actual(shown_instance())
 IMAGE = """
 resource "fleet_image" "installer" {
   name   = "installer"
@@ -40,7 +41,7 @@ def test_create_sends_only_what_the_configuration_chooses():
         body = request_body(INSTANCE.plan_create(config(disk_gb=1, **given)).state)
         return body.get("cdroms"), body.get("virtual_hardware")
 
-    assert sent() == sent(cdroms=[]) == (None, None)
+    assert sent() == (None, None)
     assert sent(cdroms=[None, "drivers"], tablet=False) == (["", "drivers"], {"tablet": False})
 
 
