@@ -7,6 +7,7 @@ from tf.utils import Diagnostics
 
 from fleet.terraform.connection import SETTINGS, Connection
 from fleet.terraform.instance import InstanceResource
+from tests.support.api.instance_json import shown_instance
 from tests.support.api.scripted_api import scripted_api
 
 UUID = "0b1d6f0e-5a0c-4c5e-9d57-3f1f6f6a7c11"
@@ -34,7 +35,7 @@ SHOWN = {
 def test_read_keeps_the_configured_pin_unless_the_new_one_does_not_hold(node, pin, warnings):
     context = SimpleNamespace(diagnostics=Diagnostics())
     with scripted_api() as api:
-        api.answers.append((200, SHOWN | {"node": node, "placement": {"node": "n2", "labels": {}}}, {}))
+        api.answers.append((200, shown_instance(**SHOWN, node=node, placement={"node": "n2", "labels": {}}), {}))
         connection = Connection({"FLEET_URL": api.url, "FLEET_KEY": "key"})
         connection.open(dict.fromkeys(setting.name for setting in SETTINGS))
         resource = InstanceResource(connection)

@@ -88,7 +88,7 @@ With the setting `CONFIRM_DATA_LOSS`, these commands ask on a terminal, unless t
 | `instance update`, `snapshot policy set` | if they lower the number of snapshots to keep |
 | `node evacuate` | with `--rebuild`, `--restore` or `--snapshot` |
 
-The setting does not affect scripts, the API, or the command line of an earlier release. Other questions, such as those
+The setting does not affect scripts or the API. Other questions, such as those
 of `instance disk remove` and `storage purge`, do not depend on it.
 
 ## Tab completion

@@ -122,12 +122,10 @@ def test_calm_is_claimed_only_when_known(admin: As, page: Page) -> None:
     (calm,) = drawn(page, {"conditions": [], "unknown": []}, ".notice.good")
     (unchecked,) = drawn(page, {"conditions": [], "unknown": []}, ".notice.neutral", failed_checks=None)
     (incomplete,) = drawn(page, {"conditions": [], "unknown": ["broken_rules"]}, ".notice")
-    (of_earlier_api,) = drawn(page, {"unknown": []}, ".notice")
 
     assert calm == "Nothing needs attention now."
     assert unchecked == "Nothing has broken, but the checks below have not answered."
     assert incomplete.startswith("Could not find out all about broken rules.")
-    assert of_earlier_api.startswith("Could not find out what needs attention.")
 
 
 def test_failing_checks_keep_the_overview_from_being_green(admin: As, page: Page) -> None:

@@ -48,7 +48,13 @@ def test_brief_decision_has_no_counts_and_no_scores(page: Page) -> None:
 
 def test_steps_and_backticks_do_not_show(page: Page) -> None:
     page.sees("Sign in")
-    operation = {"kind": "create", "state": "running", "step": "hypervisor_create:1", "error": "see `fleet status`"}
+    operation = {
+        "requested_kind": "create",
+        "kind": "create",
+        "state": "running",
+        "step": "hypervisor_create:1",
+        "error": "see `fleet status`",
+    }
 
     row = in_module(page, "ui/operation.js", f"module.operationTable([{json.dumps(operation)}]).textContent")
     notice = in_module(

@@ -149,22 +149,6 @@ def test_condition_that_its_check_contradicts_is_called_older(ctx, command, monk
     assert ("The checks below are newer." in command()[1]) is not is_planned
 
 
-def test_earlier_api_leaves_the_conditions_unknown(db, ctx, command, monkeypatch):
-    expiries.record(db, {"a": expiries.Issued(0, None)})
-    answer = client_for(ctx).get("/status").json()
-    del answer["conditions"], answer["unknown"]
-    monkeypatch.setattr(Client, "get", lambda _client, _path: answer)
-
-    code, text = command()
-
-    assert code == 0
-    assert text.startswith("Needs attention now: unknown")
-    assert "certificate of a, valid until 1970-01-01: run `ansible-playbook" in text
-    assert command("--csv", "--conditions") == (1, "")
-    with Client.from_env() as client:
-        assert client.status().conditions is None
-
-
 def test_no_has_its_next_step_and_exit_code_in_every_format(db, command):
     forecast(db, a=FenceReason.CORDONED)
 
