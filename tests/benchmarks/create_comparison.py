@@ -256,13 +256,11 @@ def _token_of_new(plane: LocalControlPlane, namespace: str) -> str:
 
 def on_site(site: ProductionSite, tenants: Sequence[str] = ()) -> Variant:
     """The tenants are namespaces of `large_fleet`. Without tenants, the admin makes the creates."""
-    with site.client() as admin:
-        keys = {namespace: admin.keys.create(namespace, "bench").key for namespace in tenants}
-    clients = [Client(site.urls[0], namespace, key, site.certificate) for namespace, key in keys.items()]
+    clients = [site.tenant_client(namespace) for namespace in tenants] or [site.client()]
     servers = site.servers()
     return Variant(
         port=site.ports[0],
-        tokens=[token_of(client) for client in clients or [site.client()]],
+        tokens=[token_of(client) for client in clients],
         processes=[*servers["API"], *servers["Redis"]],
         reset=partial(forget_instances, site.database),
         certificate=site.certificate,

@@ -15,7 +15,6 @@ from functools import partial
 
 import psutil
 
-from fleet.client import Client
 from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.records.control_plane import cluster_config, leases, summaries
@@ -225,9 +224,7 @@ def _fleet(release: Release, nodes: int) -> Iterator[ProductionSite]:
 @contextmanager
 def _viewer(site: ProductionSite) -> Iterator[Viewer]:
     name = site.start_api()
-    admin = site.client()
-    key = admin.keys.create(TENANT, name).key
-    tokens = {"admin": token_of(admin), "tenant": token_of(Client(admin.url, TENANT, key, admin.ca_file))}
+    tokens = {"admin": token_of(site.client()), "tenant": token_of(site.tenant_client(TENANT))}
     master = psutil.Process(site.processes.children[name].pid)
     tls = ssl.create_default_context(cafile=site.certificate)
     with closing(http.client.HTTPSConnection(HOST, site.ports[0], timeout=120, context=tls)) as connection:

@@ -40,6 +40,14 @@ NODE_RULES = (
 )
 
 
+class AnyReleaseClient(Client):
+    """It also logs in at the API of the previous release, so that a benchmark measures both with one client."""
+
+    def _log_in(self) -> str:
+        token, _release = self._ask_for_token()
+        return token
+
+
 @dataclass(frozen=True)
 class Node:
     id: int
@@ -74,7 +82,13 @@ class ProductionSite:
     def client(self, host: int = 0) -> Client:
         """Return a new client of the admin."""
         key = (self.folder / "admin.key").read_text().strip()
-        return Client(self.urls[host], key=key, ca_file=self.certificate)
+        return AnyReleaseClient(self.urls[host], key=key, ca_file=self.certificate)
+
+    def tenant_client(self, namespace: str) -> Client:
+        """Give an existing namespace a key, and return its client. Call it once for each namespace."""
+        with self.client() as admin:
+            key = admin.keys.create(namespace, "bench").key
+        return AnyReleaseClient(self.urls[0], namespace, key, self.certificate)
 
     def ctl(self, *words: str) -> None:
         command = ["env", f"FLEET_CONFIG={self.folder / 'config'}", *self.release.cli("ctl", *words)]
