@@ -154,7 +154,6 @@ class Host(HostCopies, HostFirmware, HostMigrations):
             networks=("lan", "dmz"),
             landing=MigrationEndpoint(uri=self.uri),
             features=(Feature.SNAPSHOTS, Feature.UEFI, Feature.TPM),
-            updates=True,
         )
 
     def guest(self, uuid):

@@ -83,7 +83,7 @@ def _after_error(attempt: OperationAttempt, spec: DomainSpec, error: HypervisorE
         return _give_up(attempt, error.detail)
     lacks_hardware = error.fault in {Fault.HARDWARE_CHANGED, Fault.DEVICE_MISSING}  # other guests can still come
     if not error.by_request and not lacks_hardware:
-        attempt.call(create.count_failure, error.detail, by_node=True)
+        attempt.call(create.count_failure, error.detail)
     # After a timeout, the domain may still appear although the node does not list it yet.
     may_leave = may_move and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
     if may_leave and spec.own_disk:

@@ -200,14 +200,13 @@ class GuestWatcher:
     def _report(self, guest: Guest, domain: Domain) -> bool:
         """Report what differs from the ledger. True: poll again soon."""
         if domain.rescue is not None and domain.state.holds_capacity and guest.rescue is None:
-            # compat(0.4.0): its API lacks the call
+            # A rescue that the API refuses must not keep the guest's state from being reported.
             with logged_errors(_log, "rescue.not_reported", instance_id=guest.uuid, node=self.node):
                 self.control.call(guests.report_rescue, guest.node_id, guest.uuid, guest.updated_at_us, domain.rescue)
         differed = self._report_state(guest, domain) or end_rescue.request_if_needed(self.control, self.driver, guest)
         if not differed:  # an open repair would keep the state from being recorded
             differed = repair_disks.request_if_needed(self.control, guest, domain)
         if not differed and domain.paused_by == PauseReason.IO_ERROR:
-            # compat(0.3.0): its API lacks the call
             with logged_errors(_log, "guest.not_resumed", instance_id=guest.uuid, node=self.node):
                 self._full_pools.try_resume(guest)
         self._report_sizes(guest, domain)
@@ -272,7 +271,7 @@ class GuestWatcher:
 
 def _has_listed_disks(guest: Guest, domain: Domain, real_gb: Mapping[str, int]) -> bool:
     """`real_gb` lacks a disk whose size is unknown. An unconfirmed disk is left to its operation."""
-    disks = with_root(guest.disk_gb or 0, guest.data_disks, guest.pool)
+    disks = with_root(guest.disk_gb, guest.data_disks, guest.pool)
     listed = {(disk.name, disk.pool) for disk in disks}
     defined = {(disk.name, disk.pool) for disk in domain.disks}
     differing = {name for name, _pool in listed ^ defined}

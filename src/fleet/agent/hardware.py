@@ -51,7 +51,7 @@ def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Calla
 def renew_networks(attempt: OperationAttempt) -> None:
     """Prepare a boot that the control plane has not foreseen. Old settings are better than a guest that stays off."""
     uuid = attempt.instance_uuid
-    with logged_errors(_log, "guest.networks_not_renewed", instance_id=uuid):  # compat(0.4.0): its API lacks the call
+    with logged_errors(_log, "guest.networks_not_renewed", instance_id=uuid):
         record = attempt.call(boot_settings.renewed_record)
         update.apply_networks(attempt.control, attempt.driver, uuid, record)
     attempt.renew_lease()  # its loss may be the error that was only logged

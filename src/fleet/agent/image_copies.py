@@ -1,6 +1,6 @@
 """Sends cached files of images that were added by URL to each control host that lacks them.
 
-A host lacks a file if another host or an earlier release added the image, or if its store was full at the time.
+A host lacks a file if another host added the image, or if its store was full at the time.
 """
 
 import threading

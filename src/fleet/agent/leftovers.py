@@ -24,4 +24,4 @@ def answer(driver: Hypervisor, question: Message) -> Message:
                 return {"path": driver.set_aside_dropped(uuid, Disk(**disk), suffix)}
     except StorageOffline as offline:
         return {"error": str(offline)}
-    return {"error": "its worker does not know this question; upgrade it"}
+    return {"error": "the question is malformed"}

@@ -65,9 +65,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
             return attempt.retry(error.detail)
         return attempt.call(migrate.abort, error.detail, occupied=error.fault is Fault.DOMAIN_DIFFERS)
     attempt.fault("worker_after_hypervisor_receive")
-    if buffered_disks:  # compat(0.3.0): its API knows no such argument
-        return attempt.call(migrate.prepared, list(buffered_disks))
-    return attempt.call(migrate.prepared)
+    return attempt.call(migrate.prepared, list(buffered_disks))
 
 
 def _require_cpu(attempt: OperationAttempt, job: MigrationJob) -> None:
@@ -97,7 +95,7 @@ class _FinishRequest:
     def pause_seconds(self) -> int | None:
         attempt = self._attempt
         if attempt.worker.monotonic() - self._asked_at >= attempt.poll_seconds():
-            with suppress(FleetError):  # the copy outlives an outage of the API; compat(0.3.0): it lacks the call
+            with suppress(FleetError):  # the copy outlives an outage of the API
                 self._seconds = attempt.control.call(finish_migration.allowed_pause, attempt.leased)
             self._asked_at = attempt.worker.monotonic()
         return self._seconds

@@ -50,7 +50,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if job.paused:  # only a running guest can save its data
             with suppress(HypervisorError):  # a stop then ends it after its timeout, and a reboot is refused
                 attempt.driver.resume(uuid)
-    grace = Grace(leased.shutdown_seconds, partial(_announce_cut, attempt, job))
+    grace = Grace(leased.shutdown_seconds, partial(_announce_cut, attempt))
     cancelled = partial(_is_cancelled, attempt)
     try:
         if leased.kind is OperationKind.START:
@@ -65,7 +65,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         else:
             attempt.driver.reboot(uuid, cancelled, grace)
     except HypervisorError as error:
-        # A pool counts a killed QEMU as a client for a while. compat(0.3.0): its API lets only a start wait.
+        # A pool counts a killed QEMU as a client for a while.
         is_after_kill = leased.kind is OperationKind.REBOOT and leased.forced and error.transient
         may_wait = error.fault is Fault.DISK_LOCKED and (leased.kind is OperationKind.START or is_after_kill)
         if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
@@ -115,9 +115,8 @@ def _is_cancelled(attempt: OperationAttempt) -> bool:
     return attempt.cancelled()
 
 
-def _announce_cut(attempt: OperationAttempt, job: PowerJob, cause: CutCause) -> None:
-    if job.records_cuts:
-        attempt.call(power.cutting, cause, attempt.lease_seconds)
+def _announce_cut(attempt: OperationAttempt, cause: CutCause) -> None:
+    attempt.call(power.cutting, cause, attempt.lease_seconds)
     _log.warning("guest.power_cut", instance_id=attempt.instance_uuid, cause=str(cause))
 
 

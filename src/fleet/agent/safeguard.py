@@ -8,7 +8,7 @@
 |                              | a guest starts because its host has booted, or is revived         |
 | QEMU's lock, or a watcher    | never: the driver refuses by itself                               |
 
-Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
+Ordinary work therefore makes no further call.
 """
 
 from collections.abc import Collection
@@ -39,8 +39,8 @@ def require_current(attempt: OperationAttempt) -> bool:
     """Stop work that is older than the domain's record. Return whether the node has the domain."""
     leased = attempt.leased
     record = attempt.driver.read_record(attempt.instance_uuid)
-    if record is None or leased.revision is None:
-        return record is not None
+    if record is None:
+        return False
     # A clean-up seldom finds a domain, and must be sure that the guest is elsewhere.
     if is_later(record, leased.revision) or record.protected or leased.kind is OperationKind.CLEAN:
         domain = attempt.domain()
@@ -53,8 +53,6 @@ def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_
     """Stop work on the guest's folders in these pools if another node has its domain."""
     attempt.require_sole_writer(pools)
     leased = attempt.leased
-    if leased.revision is None:
-        return
     markers = attempt.driver.foreign_markers(attempt.instance_uuid, pools)
     # A delete that has overtaken a create expects no domain, and neither does its repeat.
     expects_domain = leased.kind is OperationKind.DELETE and leased.number == 1 and not leased.others
@@ -71,8 +69,7 @@ def require_no_other_domain(attempt: OperationAttempt, pools: Collection[str]) -
 
 def require_lost(attempt: OperationAttempt) -> None:
     """Stop the evacuation of a guest that runs. No lock shows that if it has moved to local disks."""
-    if attempt.leased.revision is not None:
-        _stop_if(attempt.call(safeguard.check_evacuation))
+    _stop_if(attempt.call(safeguard.check_evacuation))
 
 
 def require_only_copy(attempt: OperationAttempt) -> None:

@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -405,7 +405,7 @@ class Resources:
                 guest_memory=memory,
                 hardware_problems=tuple(sample.hardware_problems),
                 offline_networks=tuple(sample.offline_networks),
-                **sample_calls.pool_fields(sample.pools),
+                pools={pool: asdict(figures) for pool, figures in sample.pools.items()} or None,
                 guest_loads={uuid: list(load) for uuid, load in sample.guest_loads.items()},
             )
         try:
@@ -413,7 +413,7 @@ class Resources:
         except (Forbidden, NodeNotFound):  # a node was removed, or a rebuilt ledger has given it another id
             self._ids = {}
             raise
-        self._interval_seconds = interval_seconds or PUBLISH_SECONDS  # compat(0.3.0): its API names none
+        self._interval_seconds = interval_seconds or PUBLISH_SECONDS
         self._published_at = self.monotonic()
         self._memory_sent |= memory_sent
         for number, name in enumerate(ids, start=1):

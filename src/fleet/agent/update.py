@@ -41,7 +41,7 @@ def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uu
                 break
             try:
                 driver = drivers(wanted.node)
-                present = driver.read_record(uuid) if wanted.takes_newer else None
+                present = driver.read_record(uuid)
                 if present is not None and present != offered and _may_be_newer(present, wanted.record):
                     if not control.call(guests.offer_record, uuid, present):
                         break
@@ -75,7 +75,7 @@ def write_outdated(
 ) -> None:
     revisions = {domain.uuid: domain.revision for domain in domains if domain.owned}
     for guest in known:
-        is_outdated = guest.uuid in revisions and guest.revision not in {None, revisions[guest.uuid]}
+        is_outdated = guest.uuid in revisions and guest.revision != revisions[guest.uuid]
         if is_outdated and not write_record(control, lambda _node: driver, guest.uuid):
             _log.info("record.postponed", instance_id=guest.uuid)
             return  # each further guest could wait as long

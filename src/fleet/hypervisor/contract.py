@@ -91,7 +91,7 @@ class DomainSpec(HasRecord):
     virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
     panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
     request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
-    revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
+    revision: int | None = None  # this and the next two are stored likewise
     protected: bool = False
     user_data_sha256: str = ""
     disk_ids: DiskIds | None = None  # see `DomainRecord`
@@ -205,8 +205,8 @@ class GuestInfo:
     sata_disks: tuple[str, ...] = ()  # by name
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
-    macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
-    networks: tuple[str, ...] = ()  # those of its node that it is on; compat(0.3.0): its workers send none
+    macs: tuple[str, ...] | None = None  # None: a simulated guest has no interfaces
+    networks: tuple[str, ...] = ()  # those of its node that it is on
     host_name: str = ""  # in its seed
     seed_utc_offset_seconds: int | None = None
     io_thread: bool = False  # a start on this node puts its disks on the I/O thread
@@ -223,7 +223,6 @@ class ConsolePart:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Abilities:
     version: str
-    resizes: bool = True  # compat(0.1.0): the reports of builds before it lack this
     networks: tuple[str, ...] = ()  # the default network comes first
     user_networks: tuple[str, ...] = ()
     closed_networks: tuple[str, ...] = ()
@@ -236,9 +235,6 @@ class Abilities:
     emulated: bool = False  # it has no KVM
     uefi_code: str = ""  # the path of its UEFI firmware, if it has one
     secure_code: str = ""  # likewise, with Secure Boot
-    forks: bool = True  # compat(0.1.0): the reports of builds before it lack this
-    evacuates: bool = True  # likewise
-    updates: bool = False  # it writes updates to its domains; compat(0.1.0): its workers do not
     announces_stop: bool = False  # compat(0.1.0): its nodes do not, so they are never fenced automatically
     landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
     no_migration: str = ""  # the reason for that

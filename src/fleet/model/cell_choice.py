@@ -56,5 +56,5 @@ def _crowding(supplies: Sequence[Supply], in_cell: Sequence[Supply], added_vcpus
             return (supply.used + added_vcpus) * VCPUS_PER_THREAD_MAX / supply.total
     if any(supply.name == CELL_VCPUS and supply.total for supply in supplies):
         return inf  # the cell has no shared thread, so all the guest's memory would be remote
-    # compat(0.3.0): its nodes report no shared threads, so the pages in use stand in for the vCPUs.
+    # stored(0.3.0): its cluster views have no shared threads, so the pages in use stand in for the vCPUs.
     return sum(supply.used for supply in in_cell if page_size_of(supply))

@@ -67,7 +67,7 @@ class DomainRecord:
     revision: int | None
     protected: bool = False
     user_data_sha256: str = ""
-    disk_ids: DiskIds | None = None  # compat(0.3.0): its API sends none
+    disk_ids: DiskIds | None = None  # stored(0.3.0): its domains record none
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +113,7 @@ class Domain(HasRecord):
     disk_occupied_mb: int | None = None  # in the default pool; None: unknown
     real_disk_gb: int | None = None  # read from the disk, and only for a comparison; None: unknown
     real_data_disks_gb: Mapping[str, int] = field(default_factory=dict, hash=False)  # likewise, by name
-    lacks_root_file: bool = False  # likewise. compat(0.4.0): its API would store a `real_disk_gb` of 0 as the size
+    lacks_root_file: bool = False  # likewise
     gpu_uuids: tuple[str, ...] = ()
     rss_kb: int | None = None
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host

@@ -38,14 +38,14 @@ class Guest:
     next_size: Mapping[str, Any]
     memory_mb: int
     updated_at_us: int
+    revision: int
+    disk_gb: int
     sleeping: bool = False
-    revision: int | None = None  # compat(0.1.0): its API sends none
     adopted: bool = False
     name: str = ""
     pause_reason: str | None = None
     panicked: bool = False
     lost_user_data_sha256: str | None = None  # the ledger was rebuilt, and only the guest's seed has its user data
-    disk_gb: int | None = None  # compat(0.2.0): its API sends none
     hardware: Assignment = NO_HARDWARE  # that its charge holds
     data_disks: tuple[Disk, ...] = ()
     unconfirmed_disks: tuple[str, ...] = ()  # see `InstanceView`

@@ -1,6 +1,6 @@
 """What identifies a node's machine to a person. No decision reads it.
 
-The metrics are scalars, which every earlier API accepts. Simulated nodes and those of 0.4.0 or earlier send none.
+Simulated nodes send none.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,6 @@
 """What a host says about itself: a node in its sample, and a control host in its reconciler's report.
 
-All metrics are scalars, which every earlier API accepts. A healthy host sends only its clock, so that a search for
-the other names finds the few hosts that need a look.
+A healthy host sends only its clock, so that a search for the other names finds the few hosts that need a look.
 """
 
 from collections.abc import Mapping
@@ -32,7 +31,7 @@ class HostHealth:
 
 
 def health_of(name: str, metrics: Mapping[str, Any], measured_at_us: int) -> HostHealth:
-    """`measured_at_us` is by the ledger's clock. A host of an earlier release has none of the metrics."""
+    """`measured_at_us` is by the ledger's clock. A sample may have none of the metrics."""
     clock_seconds = whole_or_none(metrics.get(CLOCK))
     return HostHealth(
         name=name,

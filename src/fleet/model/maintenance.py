@@ -43,7 +43,7 @@ SETTLE_SECONDS_MAX: Final = 86_400
 class Options(StoredForm):
     """What the operator has asked for. The task's `details` store it.
 
-    Defaults are left out, so that only an option in use blocks a rollback.
+    Defaults are left out.
     """
 
     nodes_at_once: int

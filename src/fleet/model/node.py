@@ -90,8 +90,6 @@ class NodeAbilities:
     has_worker: bool
     storage: str
     endpoint: MigrationEndpoint | None  # None: guests can neither leave nor arrive by migration
-    resizes: bool  # compat(0.1.0): False for a worker of a build before it
-    evacuates: bool
     shared_pools: frozenset[tuple[str, str]] = frozenset()  # further pools with their counters, online or not
 
     def is_network_pool(self, pool: str) -> bool:

@@ -222,7 +222,7 @@ class LeasedOperation(StoredOperation):
     charged_node_id: int | None
     others: int  # the number of the instance's other unfinished operations
     pools: tuple[str, ...] = ()  # the further storage pools in which the instance is charged on this node
-    revision: int | None = None  # of the instance; compat(0.3.0): its API sends none
+    revision: int  # of the instance
     is_late_create: bool = False  # it is old enough to come from a backup, so its guest may exist elsewhere
 
 

@@ -31,7 +31,7 @@ class ProgressReport:
 
     @classmethod
     def parse(cls, stored: str) -> Self:
-        """Undo `str`. Workers of older releases send the same format, so it cannot change."""
+        """Undo `str`. Stored operations have this format, so it cannot change."""
         activity = stored
         percent = None
         if match := _WITH_PERCENT.fullmatch(stored):

@@ -37,8 +37,6 @@ class PoolSample:
     is_full: bool = False  # writes wait for room
     is_nearly_full: bool = False  # its cluster says so; the room that is left is for the disks that exist
     has_undeletable: bool = False  # a leftover of that origin
-    has_data_pool: bool = False  # compat(0.4.0): this and the next prevent a rollback to it
-    has_mirrored_disks: bool = False
 
     @property
     def counter(self) -> str:
@@ -60,7 +58,7 @@ class PoolSample:
 
 
 def pools_in(metrics: Mapping[str, Any]) -> dict[str, PoolSample]:
-    """Read the pools of a sample that the API has accepted. The fields of a newer release are left out."""
+    """Read the pools of a sample that the API has accepted. stored(0.5.0): its samples have further fields."""
     reported = metrics.get(METRIC)
     if not isinstance(reported, Mapping):
         return {}

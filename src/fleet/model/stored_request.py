@@ -59,7 +59,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
 
     @staticmethod  # type: ignore[misc]  # a TypedDict has no methods, but pydantic looks for this hook
     def __get_pydantic_core_schema__(_source: Any, handler: Any) -> Any:
-        """A node call carries it unchecked and unchanged, because it may have the fields of a newer release."""
+        """A node call carries it unchecked and unchanged, because a domain keeps it as the ledger has it."""
         return handler.generate_schema(Mapping[str, Any])
 
 

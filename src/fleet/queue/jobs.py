@@ -8,6 +8,7 @@ import os
 import re
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -22,15 +23,15 @@ from fleet.telemetry import get_logger
 WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
 REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/reference/versions.md
 NOTICE: Final = "00000000-0000-0000-0000-000000000000"
-"""In place of an operation's uuid, this tells a worker to report now. A worker of 0.1.0 finds no such operation."""
-_JOB_ID: Final = re.compile(r"(?:\d+-)?([0-9a-f-]{36})-(?:0|[1-9]\d*)")  # compat(0.1.0-preview): it writes no node id
+"""In place of an operation's uuid, this tells a worker to report now."""
+_JOB_ID: Final = re.compile(r"\d+-([0-9a-f-]{36})-(?:0|[1-9]\d*)")
 
 _log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class WakeUp:
-    operation_uuid: str  # or the uuid of an updated instance, which a worker of 0.1.0 ignores
+    operation_uuid: str  # or the uuid of an updated instance
     node_id: int
     number: int = 0  # of the operation's latest lease
 
@@ -118,11 +119,9 @@ class Inbox:
                 if job_id is None:
                     seconds = 0.01  # take what is queued behind it, but do not wait again
                     continue
-                try:
+                with suppress(redis.exceptions.NoPermissionError):  # the entry names another node's job
                     if self._client.delete(Job.key_for(job_id[0])):
                         return job_id[1]
-                except redis.exceptions.NoPermissionError:  # compat(0.1.0-preview): its job has no node id, and expires
-                    return job_id[1]
         return None
 
     def close(self) -> None:

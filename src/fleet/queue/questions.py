@@ -52,9 +52,7 @@ class Questions:
         if found is None:
             raise WorkerSilent(f"the node's worker (sf-worker) did not answer within {seconds} s")
         if len(found[1]) > ANSWER_BYTES_MAX:
-            raise WorkerUnavailable(
-                f"{MALFORMED}: it has more than {ANSWER_BYTES_MAX // 1024**2} MiB; upgrade the node"
-            )
+            raise WorkerUnavailable(f"{MALFORMED}: it has more than {ANSWER_BYTES_MAX // 1024**2} MiB")
         with suppress(ValueError, RecursionError):
             answer = json.loads(found[1])
             if isinstance(answer, dict):

@@ -16,7 +16,7 @@ class FirmwareState:
     tpm: bytes | None = field(default=None, repr=False)
 
     def packed(self) -> bytes | None:
-        """None: there is nothing to save. compat(0.4.0): variables without a TPM stay as they are."""
+        """None: there is nothing to save. Variables without a TPM stay a plain file that firmware can read."""
         tpm = self.tpm or b""
         variables = self.variables or b""
         if not tpm and not has_header(variables):

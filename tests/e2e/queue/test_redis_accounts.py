@@ -159,7 +159,7 @@ def test_domains_with_large_requests_arrive_in_pages(control, node):
     assert brief == domains
 
 
-def test_older_worker_sends_all_domains_and_endless_pages_are_cut():
+def test_endless_pages_of_domains_are_cut():
     domain = {"uuid": "u", "name": "i", "state": "running", "vcpus": 1, "memory_mb": 64, "disk_gb": 1, "owned": True}
 
     assert len(ask_whole_domains(SimpleNamespace(ask=lambda *_: {"domains": [domain]}), 1, "n1")) == 1

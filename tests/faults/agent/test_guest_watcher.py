@@ -224,7 +224,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "landing": None,
         "no_migration": "",
     }
-    able = {"resizes": True, "forks": True, "evacuates": True, "announces_stop": False, "updates": False}
+    able = {"announces_stop": False}
     assert node.worker == {"version": "libvirt 9", **able, **offered}
 
     def silent(_self: object, _uuid: str) -> GuestInfo:

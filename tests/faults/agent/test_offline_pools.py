@@ -81,7 +81,7 @@ def test_create_leaves_a_node_whose_pool_has_become_unfit(site: Outage, tmp_path
 def test_invalid_pools_cost_a_daemon_only_its_pools(site: Outage) -> None:
     def report(pools: object) -> dict:
         sent = sample_calls.SampleReport(SampleIn("n1", METRICS), {}, pools=pools)
-        site.as_node("n1").call(sample_calls.publish, {site.node_ids[0]: sent})
+        site.as_node("n1").call(sample_calls.publish, {site.node_ids[0]: sent}, follows_pace=False)
         return nodes.get(site.db, "n1").metrics["storage_pools"]["bulk"]
 
     assert report({"bulk": POOLS["bulk"] | {"of_a_later_release": []}})["total_gb"] == 100

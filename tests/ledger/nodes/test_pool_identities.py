@@ -13,7 +13,6 @@ from fleet.ledger.plan import GuardRefused
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample, pools_in
 from fleet.model.supply import NO_NODE, Need
-from fleet.services.inventory.sample_calls import pool_fields
 from fleet.services.operations.creation.create import Created
 from tests.support.ledger import fleet_setup
 from tests.support.services import placement_setup
@@ -149,14 +148,6 @@ def test_nearly_full_pool_takes_no_new_disk_and_says_so(site, placement):
     assert "nearly full" in placement_setup.create(site.context(), body).detail
     site.report("a", vms={})
     assert site.admits("a", 1)
-
-
-def test_older_api_sees_the_pool_as_offline():
-    folder = replace(POOL, identity="")
-
-    seen = pools_in({"storage_pools": pool_fields({"vms": POOL, "bulk": folder})["pools"]})
-
-    assert (seen["bulk"], seen["vms"].offline) == (folder, "pool vms needs a newer release of sf-api")
 
 
 @pytest.mark.parametrize(("rival_gb", "fits"), [(70, True), (71, False)])

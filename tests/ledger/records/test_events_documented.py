@@ -558,7 +558,7 @@ def attached(db: Database) -> None:
 
 def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     control = NodeScope(db, context(db))
-    control.call(guests.report_worker, "good", Abilities(version="1", networks=("lan",)))
+    guests.report_worker(control, "good", Abilities(version="1", networks=("lan",)))
     ctx = context(db)
     hypervisor = SimulatedHypervisor(folder / "halted.json")
     worker = worker_of(ctx, lambda _node: hypervisor)

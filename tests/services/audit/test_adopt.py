@@ -50,7 +50,7 @@ def rebuilt_guest(site: Outage, **marks: Any) -> dict[str, Any]:
     request = {"namespace": "system", "image": "debian"}
     domain = replace(foreign("web"), owned=True, disk_gb=2, request=request, **marks)
     put(site, "n1", domain)
-    site.as_node("n1").call(guests.report_worker, "n1", Abilities(version="1", features=("snapshots", "uefi")))
+    guests.report_worker(site.as_node("n1").scope, "n1", Abilities(version="1", features=("snapshots", "uefi")))
     audit = domain_audit.audit(site.context)
     # A simulated node does not store these marks.
     found = [replace(difference, domain=domain) for difference in audit.differences]

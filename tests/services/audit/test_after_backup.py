@@ -74,7 +74,7 @@ def test_old_copy_does_not_start_after_a_load_by_hand(rig):
     rig.driver("n1").stop(put(rig, "n2", guest).uuid, force=True)
     execute(rig.db, "UPDATE instances SET state = 'stopped'")
     for name in ("n1", "n2"):
-        rig.as_node(name).call(guests.report_worker, name, Abilities(version="1"))
+        guests.report_worker(rig.as_node(name).scope, name, Abilities(version="1"))
     loading.stamp(rig.db)
     execute(rig.db, "UPDATE summaries SET updated_at = 1, content = JSON_OBJECT('table_created_at_us', 0)")
 

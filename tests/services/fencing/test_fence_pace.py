@@ -59,16 +59,16 @@ def test_node_is_missing_after_25_seconds_and_evacuated_after_40(site):
     assert ledger_state(site, site.guest) == ("running", task.moves[0].destination, 1)
 
 
-@pytest.mark.parametrize("case", ["old release", "sampled before the change", "explicit age"])
+@pytest.mark.parametrize("case", ["single sample", "sampled before the change", "explicit age"])
 def test_short_silence_binds_only_a_node_that_was_told(site, case):
     if case == "sampled before the change":
         site.configure(RECOVERY_PACE="normal")
     if case == "explicit age":
         site.configure(NODE_METRICS_MAX_AGE_SECONDS="120")
-    answer = sample(site, follows_pace=case != "old release")
+    answer = sample(site, follows_pace=case != "single sample")
     site.configure(RECOVERY_PACE="fast")
 
-    assert (answer is None) == (case == "old release")
+    assert (answer is None) == (case == "single sample")
     assert [state_after(site, seconds) for seconds in (119, 1)] == ["active", "missing"]
 
 

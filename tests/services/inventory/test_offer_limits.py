@@ -29,8 +29,9 @@ def publish(db):
     def send(cells, problems=()):
         sample = {"node_name": "n1", "metrics": {"memory_max": 4096}, "hardware": {"cells": cells}}
         report = {"sample": sample, "guest_memory": {}, "hardware_problems": problems}
-        body = json.dumps({"reports": {node_names.ids(db)["n1"]: report}})
-        NodeScope(db).call(sample_calls.publish, sample_calls.publish.arguments.model_validate_json(body).reports)
+        body = json.dumps({"reports": {node_names.ids(db)["n1"]: report}, "follows_pace": False})
+        arguments = sample_calls.publish.arguments.model_validate_json(body)
+        NodeScope(db).call(sample_calls.publish, **dict(arguments))
         return node_registry.get(db, "n1")
 
     return send

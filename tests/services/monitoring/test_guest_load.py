@@ -140,13 +140,13 @@ def test_top_marks_a_guest_at_its_limit_that_uses_little_cpu(db):
 
 
 def test_table_marks_unknown_figures():
-    row = _row(GuestLoad(cpu_use=0.5, disk_read_bytes_per_second=2**20)._asdict())
+    row = _row(GuestLoad(cpu_use=0.5, disk_read_bytes_per_second=2**20)._asdict() | {"limits_reached": []})
 
     assert (row["cpu_use"], row["cpu_wait"], row["disk"]) == ("0.50", "?", "1.0/?")
 
 
-def test_history_from_a_new_an_old_and_a_broken_worker(db):
-    answers = [{"minutes": [[60, 0.5]], "ten_minutes": []}, {"domains": []}, {"minutes": [[1e12]]}]
+def test_history_from_a_sound_and_a_broken_worker(db):
+    answers = [{"minutes": [[60, 0.5]], "ten_minutes": []}, {"minutes": [[1e12]], "ten_minutes": []}]
     ctx = replace(two_nodes(db), ask=lambda *_: answers.pop(0))
     with client_for(ctx) as client, client_for(ctx, lambda: STRANGER) as stranger:
         path = f"/instances/{create(client, 'a')['uuid']}/load"
@@ -154,7 +154,6 @@ def test_history_from_a_new_an_old_and_a_broken_worker(db):
         assert stranger.get(path).status_code == 404
         (point,) = client.get(path).json()["minutes"]
         assert (point["at"][:16], point["cpu_use"], point["cpu_wait"]) == ("1970-01-01T00:01", 0.5, None)
-        assert "upgrade the node" in client.get(path).json()["detail"]
         assert client.get(path).status_code == 503
 
 
@@ -175,8 +174,8 @@ def test_history_includes_the_node_that_the_guest_has_left_while_that_answers(db
     assert [point["cpu_use"] for point in without_former["minutes"]] == [0.2, 0.3]
 
 
-def test_history_of_a_node_from_a_new_an_old_and_a_missing_one(db):
-    answers = [{"minutes": [[60, 4, 0.5, "much"]], "ten_minutes": []}, {"domains": []}, WorkerSilent("no answer")]
+def test_history_of_an_active_and_a_missing_node(db):
+    answers = [{"minutes": [[60, 4, 0.5, "much"]], "ten_minutes": []}, WorkerSilent("no answer")]
     ctx = replace(two_nodes(db), ask=Mock(side_effect=answers))
     with client_for(ctx) as client:
         assert client.get("/nodes/n3/load-history").status_code == 404
@@ -184,6 +183,5 @@ def test_history_of_a_node_from_a_new_an_old_and_a_missing_one(db):
         (point,) = history["minutes"]
         assert (point["cpu_capacity"], point["cpu_busy"], point["guests_cpu_use"]) == (4, 0.5, None)
         assert history["sample_age_seconds"] >= 60
-        assert "upgrade the node" in client.get("/nodes/n1/load-history").json()["detail"]
         db.unit(Sql("UPDATE nodes SET state = 'missing'").run)
         assert "the node is missing" in client.get("/nodes/n1/load-history").json()["detail"]

@@ -27,7 +27,7 @@ site = sites.site_on_emptied_ledger
 
 
 def report(site, name, machines, features=tuple(Feature)):
-    offer = {"networks": ["lan"], "landing": {"uri": name}, "evacuates": True}
+    offer = {"networks": ["lan"], "landing": {"uri": name}}
     node_registry.report_worker(site.db, name, {**offer, "machines": machines, "features": list(features)})
     site.context.views.peek()
 

@@ -128,7 +128,7 @@ class World:
         return Layout(self.frame(), self.residents.values())
 
     def abilities(self) -> dict[str, NodeAbilities]:
-        """Every node has a worker of this release."""
+        """Every node has a worker."""
         return {
             node.name: NodeAbilities(
                 node_id=node_id,
@@ -137,8 +137,6 @@ class World:
                 has_worker=True,
                 storage=node.storage,
                 endpoint=MigrationEndpoint(uri=node.name),
-                resizes=True,
-                evacuates=True,
             )
             for node_id, (node, _) in enumerate(self.nodes, start=1)
         }

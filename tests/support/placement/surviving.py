@@ -46,8 +46,6 @@ def destinations_of(world: World) -> Destinations:
             has_worker=False,
             storage=node.storage,
             endpoint=None,
-            resizes=True,
-            evacuates=False,
             shared_pools=frozenset((pool_of(supply.name), supply.shared) for supply in node.supplies if supply.shared),
         )
         for number, (node, _) in enumerate(world.nodes, 1)

@@ -149,7 +149,7 @@ class Scene:
     def report_features(self, features):
         """Make all nodes real ones, whose guests can migrate."""
         landing = {"uri": "qemu+tls://node/system"}
-        worker = {"features": sorted(features), "resizes": True, "forks": True, "landing": landing}
+        worker = {"features": sorted(features), "landing": landing}
         fleet_setup.execute(self.db, "UPDATE nodes SET worker = :worker", worker=json.dumps(worker))
 
 

@@ -183,7 +183,7 @@ def test_plain_rq_worker_gets_wrong_worker_error() -> None:
         carry_out(an_operation())
 
 
-def test_rq_lists_queue_and_dequeues_job_as_older_workers_do(client: fakeredis.FakeStrictRedis) -> None:
+def test_rq_lists_queue_and_dequeues_job(client: fakeredis.FakeStrictRedis) -> None:
     operation = an_operation()
     WakeUps(client).put(WakeUp(operation, 7))
 
@@ -191,13 +191,15 @@ def test_rq_lists_queue_and_dequeues_job_as_older_workers_do(client: fakeredis.F
     assert (queue.name, job.func, job.args, job.get_status()) == ("node:7", carry_out, [operation], "queued")
 
 
-def test_job_that_older_api_enqueued_with_rq_is_taken(client: fakeredis.FakeStrictRedis) -> None:
+def test_job_that_an_earlier_release_has_left_without_a_node_id_is_dropped(client: fakeredis.FakeStrictRedis) -> None:
     wake_up = WakeUp(an_operation(), 7, 3)
     Queue("node:7", connection=client, serializer="json").enqueue(
         carry_out, wake_up.operation_uuid, job_id=f"{wake_up.operation_uuid}-3"
     )
+    behind = WakeUp(an_operation(), 7)
+    WakeUps(client).put(behind)
 
-    assert inbox_of(client, 7).take(1) == wake_up.operation_uuid
+    assert inbox_of(client, 7).take(1) == behind.operation_uuid
 
 
 def test_malformed_entry_is_dropped(client: fakeredis.FakeStrictRedis) -> None:

@@ -12,7 +12,7 @@ def test_state_is_unpacked_as_it_was(variables, tpm):
     assert FirmwareState.unpack(state.packed()) == state
 
 
-def test_variables_without_a_tpm_are_what_earlier_releases_read():
+def test_variables_without_a_tpm_stay_a_plain_file():
     assert FirmwareState(variables=VARIABLES).packed() == VARIABLES
 
 

@@ -12,15 +12,12 @@ from fleet.model.node import NodeAbilities
 from fleet.model.resources import POOL_PREFIX
 from fleet.model.supply import Declarer
 
-# compat(0.1.0): the reports of builds before it lack `resizes` and `evacuates`.
 _NODES = """
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,
         COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,
         JSON_EXTRACT(n.worker, '$.landing_cpus') AS landing_cpus,
         JSON_EXTRACT(n.worker, '$.landing_pools') AS landing_pools,
-        JSON_EXTRACT(n.worker, '$.landing_access') AS landing_access,
-        n.worker IS NULL OR JSON_EXTRACT(n.worker, '$.resizes') IS NOT NULL AS resizes,
-        JSON_EXTRACT(n.worker, '$.evacuates') IS NOT NULL AS evacuates
+        JSON_EXTRACT(n.worker, '$.landing_access') AS landing_access
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
 """
 NODES = Sql(_NODES)
@@ -74,8 +71,6 @@ def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbil
             has_worker=bool(row["has_worker"]),
             storage=row["storage"],
             endpoint=MigrationEndpoint(**endpoint, **cpus, pools=pools, network_access=access) if endpoint else None,
-            resizes=bool(row["resizes"]),
-            evacuates=bool(row["evacuates"]),
             shared_pools=frozenset(shared_pools[row["id"]]),
         )
         nodes.append(node)

@@ -111,7 +111,7 @@ def _unpacked(guest_loads: bytes | None) -> Iterator[GuestLoad]:
 
 
 def guest_load_of(reported: object) -> GuestLoad:
-    """Read a node's array. What is not a plausible number is unknown, and figures of a later release are left out."""
+    """Read a node's array. What is not a plausible number is unknown, and further figures are left out."""
     if not isinstance(reported, list):
         return GuestLoad()
     return GuestLoad(*reported_figures(reported[: len(GuestLoad._fields)], GUEST_FRACTIONS))

@@ -185,7 +185,7 @@ SET_PARAMS = Sql("UPDATE operations SET params = :params WHERE uuid = :uuid")
 MERGE_PARAMS = Sql("""
     UPDATE operations SET params = {merge_patch}(COALESCE(params, JSON_OBJECT()), :params) WHERE uuid = :uuid
 """)
-# Release 0.1.0 looks for the cancel of a migration in its step. So does the hand-over in `migrate.prepared`.
+# The hand-over in `migrate.prepared` looks for the cancel of a migration in its step.
 REQUEST_CANCEL = Sql("""
     UPDATE operations SET cancel_requested_at = COALESCE(cancel_requested_at, {now}),
         step = CASE WHEN kind = 'migrate' THEN 'cancel' ELSE step END, next_attempt_at = {now}, updated_at = {now}

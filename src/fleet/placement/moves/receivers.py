@@ -3,7 +3,7 @@
 | way     | the guest                         | the receiver                                                 |
 |---------|-----------------------------------|--------------------------------------------------------------|
 | migrate | is sent by its node               | can be migrated to, and is simulated only if the source is   |
-| rebuild | gets a new disk                   | is simulated like the source, or has a worker that evacuates |
+| rebuild | gets a new disk                   | is simulated like the source, or has a worker                |
 | restart | boots from its disk               | could rebuild it, and shares the pools of its disks          |
 | place   | is only placed; its owner runs it | has no worker, and is simulated only if the source is        |
 
@@ -35,7 +35,7 @@ def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way, surviving:
         surviving = (DEFAULT_POOL,)
     if surviving and not reachable_pools(source, node).issuperset(surviving):
         return False
-    return node.is_simulated if source.is_simulated else node.evacuates
+    return node.is_simulated if source.is_simulated else node.has_worker
 
 
 def receivers(

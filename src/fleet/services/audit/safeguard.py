@@ -63,7 +63,7 @@ def check_record(operation: HeldOperation, domain: Domain) -> WorkResult | None:
     is_here = leased.charged_node_id == leased.node_id
     why = f"the guest's domain is newer than the ledger, {_KEPT}; {_REPEAT if is_here else _REBUILD}"
     state = domain_corrections.state_of(domain) if is_here else InstanceState.ERROR
-    result = _refuse(operation, why, state, is_replay=is_later(domain.record, leased.revision or 0))
+    result = _refuse(operation, why, state, is_replay=is_later(domain.record, leased.revision))
     if instance is not None and instance.node_id == leased.node_id:
         updates.take_record(operation.db, operation.instance_uuid, domain.record)
     return result

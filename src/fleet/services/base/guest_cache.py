@@ -131,7 +131,7 @@ class GuestReader:
             needs = self.needs(body, row.namespace, amounts)
         except InvalidRequest:
             needs = Needs(PlacementRequest(cpus=1, memory_mb=1), self.guests_by_node.config)
-            unrecoverable = "a newer release stored its request"
+            unrecoverable = "its stored request is not valid"
         if row.origin is Origin.ADOPTED:
             unrecoverable = "fleet does not manage the disks of an adopted guest"
         elif (

@@ -64,7 +64,7 @@ def once_secret(
 
     salt = new_secret()
     keyed = retry_key.keyed(salt=salt)
-    if not _stored(db, keyed):  # compat(0.1.0-preview): it stored the key in clear
+    if not _stored(db, keyed):  # stored(0.1.0-preview): it has the key in clear, and no revision has the secret
         keyed = replace(keyed, key=hmac.digest(secret.encode(), retry_key.key.encode(), "sha256").hex())
     return _once(db, keyed, lambda key: make(derive(salt), key), lambda first: replay(derive(first.salt), first.answer))
 

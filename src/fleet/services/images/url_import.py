@@ -19,7 +19,7 @@ from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, Image
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger
 
-HAND_OVER_SECONDS: Final = 900  # for all files of an image; compat(0.3.0): its clients wait only a little longer
+HAND_OVER_SECONDS: Final = 900  # for all files of an image; a client waits only a little longer
 
 _log = get_logger(__name__)
 

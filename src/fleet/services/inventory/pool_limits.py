@@ -24,7 +24,7 @@ FLAGS: Final = (
 
 
 def pools_problem(reported: Any) -> str | None:
-    """The fields of a newer release are no problem; the ledger does not store them."""
+    """Unknown fields are no problem; the ledger does not store them."""
     if not isinstance(reported, dict) or not all(isinstance(fields, dict) for fields in reported.values()):
         return "must have an object for each pool, by name"
     if len(reported) > POOLS_MAX:

@@ -2,8 +2,7 @@
 
 # ruff: noqa: PLC0415  # sf-resources only sends these calls, and starts sooner without the ledger
 
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
@@ -16,7 +15,6 @@ from fleet.model.labels import is_label
 from fleet.model.network import NODE_NETWORKS_MAX
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sample import HARDWARE_PROBLEMS, OFFLINE_NETWORKS, SampleIn
-from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
 from fleet.services.inventory.pool_limits import pools_problem
@@ -65,23 +63,10 @@ def _without_malformed_offer(given: Any, parse: ValidatorFunctionWrapHandler) ->
 class SampleReport:
     sample: Annotated[SampleIn, WrapValidator(_without_malformed_offer), AfterValidator(_validate)]
     guest_memory: dict[str, tuple[Kibibytes, Kibibytes]]  # resident and allocated, by instance
-    hardware_problems: tuple[str, ...] = ()  # no metric yet: an earlier API refuses a sample with an unknown list
+    hardware_problems: tuple[str, ...] = ()  # no metric yet: `_with_checked_hardware` cuts them
     pools: Any = None  # likewise; `_with_checked_pools` validates them
     offline_networks: tuple[str, ...] = ()  # no metric yet: the VLANs of one port can exceed the length of a text
     guest_loads: Any = None  # a `GuestLoad` for each uuid; `ledger/nodes/loads.py` checks them
-    identified_pools: dict[str, Any] | None = None  # they replace their entries in `pools`; see `pool_fields`
-
-
-def pool_fields(pools: Mapping[str, PoolSample]) -> dict[str, Any]:
-    """Return the fields of a report.
-
-    compat(0.3.0): its API neither compares identities nor blocks a dead node, so it must see such a pool as offline.
-    """
-    plain = {name: asdict(pool) for name, pool in pools.items()}
-    identified = {name: plain[name] for name, pool in pools.items() if pool.identity}
-    for name in identified:
-        plain[name] = {"storage": pools[name].storage, "offline": f"pool {name} needs a newer release of sf-api"}
-    return {"pools": plain or None, "identified_pools": identified or None}
 
 
 def _with_checked_hardware(report: SampleReport) -> SampleIn:
@@ -101,8 +86,6 @@ def _with_checked_pools(sample: SampleIn, report: SampleReport) -> SampleIn:
     pools = report.pools
     if pools is None:
         return sample
-    if isinstance(pools, dict) and report.identified_pools:
-        pools = pools | report.identified_pools
     if problem := pools_problem(pools):
         cause = f"the API refuses the node's report of its pools: {problem}"
         return replace(sample, failed={**sample.failed, storage_pools.METRIC: cause})
@@ -124,10 +107,10 @@ def _with_short_silence(sample: SampleIn) -> SampleIn:
 
 
 @node_call("samples.publish")
-def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace: bool = False) -> int | None:
+def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace: bool) -> int | None:
     """Store the reports, which are keyed by node id, and add the length of each node's queue.
 
-    Return the seconds until the next sample if the caller `follows_pace`. compat(0.3.0): its nodes accept only None.
+    Return the seconds until the next sample if the caller `follows_pace`. One that samples only once does not.
     """
     from fleet.ledger.nodes import samples
     from fleet.ledger.records import operations

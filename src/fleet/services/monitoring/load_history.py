@@ -46,8 +46,8 @@ class History(Generic[Load]):
 
 
 class _HistoryAnswer(BaseModel, defer_build=True):
-    minutes: list[list[Any]] | None = Field(None, max_length=POINTS_MAX, fail_fast=True)
-    ten_minutes: list[list[Any]] = Field([], max_length=POINTS_MAX, fail_fast=True)
+    minutes: list[list[Any]] = Field(max_length=POINTS_MAX, fail_fast=True)
+    ten_minutes: list[list[Any]] = Field(max_length=POINTS_MAX, fail_fast=True)
 
 
 def of_guest(ctx: Context, instance: InstanceView) -> History[GuestLoad]:
@@ -94,16 +94,13 @@ def _fetch(
     ctx: Context, node: NodeView, wanted: Message, load_of: Callable[[list[Any]], Load], *, subject: str, state: str
 ) -> History[Load]:
     """`subject` is what a refusal calls the node."""
-    # compat(0.2.0): its worker ignores `wanted`, and lists the domains whose uuid sorts after "g", which are none.
-    question = {**wanted, "node": node.name, "adopt": None, "requests": False, "after": "g"}
+    question = {**wanted, "node": node.name}
     try:
         answer = ask_node(ctx, node.node_id, question, _HistoryAnswer, state=state)
     except WorkerSilent:
         if node.state is NodeState.MISSING:
             raise WorkerSilent(f"{subject} is missing, so its load history is unavailable until it returns") from None
         raise
-    if answer.minutes is None:
-        raise Conflict(f"{subject} keeps no load history; upgrade the node", state=state)
     return History(
         minutes=[Point(_start_us(point), load_of(point[1:])) for point in answer.minutes],
         ten_minutes=[Point(_start_us(point), load_of(point[1:])) for point in answer.ten_minutes],

@@ -48,10 +48,9 @@ def stored(db: Database) -> NodeTroubles | None:
         return None
     broken = summary.body["broken"]
     pressed = summary.body["pressed"]
-    none = {"items": [], "total": 0}  # compat(0.4.0): its reconciler stores no other subject
-    networks = summary.body.get("networks", none)
-    in_question = summary.body.get("in_question", none)
-    undeletable = summary.body.get("undeletable", none)
+    networks = summary.body["networks"]
+    in_question = summary.body["in_question"]
+    undeletable = summary.body["undeletable"]
     broken_networks = [BrokenNetwork(name, problem, tuple(offline)) for name, problem, offline in networks["items"]]
     return NodeTroubles(
         broken=Excerpt([BrokenNode(**node) for node in broken["items"]], broken["total"]),

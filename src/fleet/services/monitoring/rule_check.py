@@ -67,10 +67,8 @@ def last_count(db: Database, namespace: str | None = None) -> int | None:
     stored = summaries.get(db, Subject.BROKEN_CONSTRAINTS)
     if stored is None:
         return None
-    if namespace is None or stored.body["count"] == 0:
+    if namespace is None:
         return int(stored.body["count"])
-    if "by_namespace" not in stored.body:  # compat(0.2.0): its reconciler stores only the sum
-        return None
     return int(stored.body["by_namespace"].get(namespace, 0))
 
 

@@ -23,7 +23,7 @@ KNOWN_DAYS: Final = 7
 AT_ONCE_MAX: Final = 3
 
 DOWN: Final = f"its reconciler is down; a host that is gone for good is forgotten after {KNOWN_DAYS} days"
-SILENT: Final = "its reconciler has not answered; it may be of an earlier release, or have lost the database"
+SILENT: Final = "its reconciler has not answered; it may have lost the database"
 NO_TARGET: Final = "it has no target; set sf_notify, or NOTIFY_FILE"
 
 _log = get_logger(__name__)

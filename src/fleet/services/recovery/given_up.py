@@ -49,8 +49,6 @@ def abilities_of(db: Database, node: NodeView) -> NodeAbilities:
         has_worker=node.worker is not None,
         storage=metrics["storage"],
         endpoint=None,
-        resizes=False,
-        evacuates=False,
         shared_pools=frozenset((name, pool.counter) for name, pool in pools_in(metrics).items() if pool.counter),
     )
 

@@ -173,7 +173,7 @@ def leaving_request(
 def scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
     """Return those of the guest's CPU features that some node lacks.
 
-    The request is stored and shown. Among equal nodes it so stays short, and release 0.1.0 can read it.
+    The request is stored and shown. Among equal nodes it so stays short.
     """
     needed = cpu_features.of_guest(instance.guest)
     if not needed:

@@ -112,7 +112,7 @@ class Survey:
         try:
             request = self._request(instance, held[0])
             reason = self._reason_to_stay(instance, request)
-        except InvalidRequest:  # stored by a newer release
+        except InvalidRequest:  # an earlier release has accepted it
             request = PlacementRequest(cpus=1, memory_mb=1)
             reason = "unable to migrate"
         if reason:

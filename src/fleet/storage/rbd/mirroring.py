@@ -12,16 +12,11 @@ raise OSError.
 import re
 from collections.abc import Mapping
 from enum import Enum, auto
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from fleet.storage.rbd.commands import Ceph
 
 _WATCHER: Final = re.compile(r"^watcher=(\S+) client\.(\d+) ", re.MULTILINE)
-# `rados listomapvals` prints each key, and then its value as `hexdump -C` would.
-_DIRECTORY_ENTRY: Final = re.compile(r"^id_(\w+)\nvalue .*\n((?:.+\n)+)", re.MULTILINE)
-_DUMPED_TEXT: Final = re.compile(r"\|(.+)\|$", re.MULTILINE)
-_LENGTH_BYTES: Final = 4  # they precede a name
 
 
 class MirrorRole(Enum):
@@ -52,20 +47,6 @@ def mirror_clients(ceph: Ceph, ceph_pool: str) -> set[Client]:
     except FileNotFoundError:
         return set()
     return {Client(int(client_id), address) for address, client_id in _WATCHER.findall(listing)}
-
-
-def mirrored_names(ceph: Ceph, ceph_pool: str) -> list[str]:
-    """Return the pool's mirrored images, in at most two calls. `rbd mirror pool status` would open each image."""
-    rados = partial(ceph.run, "rados", "--pool", ceph_pool)
-    try:
-        keys = rados("listomapkeys", "rbd_mirroring").decode(errors="replace").split()
-    except FileNotFoundError:
-        return []
-    ids = {key.removeprefix("image_") for key in keys if key.startswith("image_")}
-    if not ids:
-        return []
-    entries = _DIRECTORY_ENTRY.findall(rados("listomapvals", "rbd_directory").decode(errors="replace"))
-    return ["".join(_DUMPED_TEXT.findall(dump))[_LENGTH_BYTES:] for image_id, dump in entries if image_id in ids]
 
 
 def non_primary_problem(location: str) -> str:

@@ -106,8 +106,7 @@ class RbdPool(Pool):
             if home != self._home.read():
                 self._home.write(home)
         self._state.write({"offline": sample.offline, "is_full": sample.is_full})
-        has_data_pool = len(self._probe.ceph_pools) > 1  # an offline pool keeps what the probe has last seen
-        return replace(sample, has_data_pool=has_data_pool, has_mirrored_disks=self._probe.has_mirrored_disks)
+        return sample
 
     def space(self) -> PoolSpace:
         return space_of(self._stats.read() or read_stats(self._images), self._declared_gb)

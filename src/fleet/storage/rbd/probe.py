@@ -24,7 +24,6 @@ from fleet.model.storage_pools import PoolSample
 from fleet.storage.rbd.addresses import source_addresses
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.maps import PoolMap, osds_of_rule, pool_map_of, read_pool_map
-from fleet.storage.rbd.mirroring import mirrored_names
 from fleet.storage.rbd.names import GuestImage
 from fleet.storage.rbd.notes import Note
 from fleet.storage.rbd.space import DATA_POOL_SETTING, read_data_pool
@@ -42,7 +41,6 @@ class Probe:
     def __init__(self, pool: str, images: RbdImages, fleet_id: str, home: Note) -> None:
         self.has_guests = False
         self.has_undeletable = False
-        self.has_mirrored_disks = False
         self.ceph_pools = [images.ceph_pool]  # a separate data pool comes last
         self._pool = pool
         self._images = images
@@ -114,8 +112,6 @@ class Probe:
                     self._ceph.run("rados", "--pool", self._images.ceph_pool, "create", "rbd_trash")
         except TimeoutError as error:
             raise _silent_osds() from error
-        with suppress(OSError):  # a long listing must not take the pool offline
-            self.has_mirrored_disks = self._finds_mirrored_disk()
         osds = osds_of_rule(self._ceph.json("ceph", "osd", "crush", "dump"), maps[-1].crush_rule)
         self._sample = PoolSample(
             identity=identity,
@@ -130,12 +126,6 @@ class Probe:
         images = list(filter(None, map(GuestImage.parse, self._images.names(anew=True))))
         self.has_guests = bool(images)
         self.has_undeletable = any(image.suffix.startswith(AsideReason.UNDELETABLE) for image in images)
-
-    def _finds_mirrored_disk(self) -> bool:
-        names = mirrored_names(self._ceph, self._images.ceph_pool)
-        prefix = self._images.prefix
-        images = [GuestImage.parse(name.removeprefix(prefix)) for name in names if name.startswith(prefix)]
-        return any(image.disk and not image.suffix for image in filter(None, images))
 
     def _checked_identity(self, pool_map: PoolMap) -> str:
         """In another pool, the worker would take the disks of its guests for absent."""

@@ -3,7 +3,6 @@
 import os
 import signal
 import struct
-import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -19,12 +18,10 @@ from fleet.model.display import NoScreen
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.progress import never, no_progress
 from fleet.time_limit import in_thread
-from tests.compat.installation import FIFTH
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.support.guests.vnc_viewer import VncViewer
-from tests.support.programs.releases import Release, installed
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
@@ -33,26 +30,6 @@ nodes = host_pair.nodes
 FOREIGN = """<domain type='qemu'><name>foreign</name><uuid>{uuid}</uuid><memory unit='MiB'>16</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type></os><devices>{devices}</devices></domain>"""
 VIDEO = "<video><model type='vga'/></video>"
-STEP_OF_0_4_0 = """
-import sys
-from pathlib import Path
-repository, packages, step, uri, folder, other_uri, other_folder = sys.argv[1:]
-sys.path.append(repository)
-from fleet.hypervisor.contract import DomainSpec, MigrationSpec
-from tests.hypervisor.libvirt_driver import load_binding, open_driver
-load_binding(Path(packages))
-driver = open_driver(uri, Path(folder), migration_uri=uri)
-guest = DomainSpec(uuid="{uuid}", name="web", cpus=1, memory_mb=96, disk_gb=1)
-if step == "send":
-    other = open_driver(other_uri, Path(other_folder), migration_uri=other_uri)
-    driver.migrate(MigrationSpec(guest.uuid, other.abilities().landing))
-    driver.delete(guest.uuid)
-elif step == "restart":
-    driver.stop(guest.uuid, force=True)
-    driver.start(guest.uuid)
-else:
-    getattr(driver, step)(guest)
-"""
 
 
 def assert_shows_picture(driver: LibvirtHypervisor) -> None:
@@ -139,42 +116,6 @@ def test_guest_from_before_the_upgrade_migrates_and_has_a_screen_from_its_next_s
     a.driver.save(UUID, no_progress, never)
     a.driver.start(UUID)
     assert_serves_without_port(a)
-
-
-@pytest.mark.soak
-def test_guests_move_to_and_from_a_worker_of_0_4_0(
-    nodes: list[Node], host_packages: Path, pytestconfig: pytest.Config
-) -> None:
-    def on_old_node(step: str) -> None:
-        arguments = (pytestconfig.rootpath, host_packages, step, old.host.uri, old.folder, new.host.uri, new.folder)
-        subprocess.run(release.python("-c", STEP_OF_0_4_0.format(uuid=UUID), *arguments), check=True, timeout=300)
-
-    def move_to_new_node() -> None:
-        new.driver.receive(GUEST)
-        on_old_node("send")
-
-    def move_to_old_node() -> None:
-        on_old_node("receive")
-        new.driver.migrate(MigrationSpec(UUID, old.endpoint))
-        new.driver.delete(UUID)
-
-    release = Release(FIFTH.name, installed(FIFTH.commit) or pytest.skip("the old wheel needs the history"))
-    old, new = nodes
-    on_old_node("create")
-    move_to_new_node()
-    assert new.driver.open_screen(UUID) is NoScreen.NEEDS_RESTART
-    move_to_old_node()
-    move_to_new_node()
-
-    new.driver.stop(UUID, force=True)
-    new.driver.start(UUID)
-    move_to_old_node()
-    move_to_new_node()
-    assert_serves_without_port(new)
-
-    move_to_old_node()
-    on_old_node("restart")
-    assert old.driver.open_screen(UUID) is NoScreen.NEEDS_RESTART
 
 
 def test_viewer_cannot_shut_out_others_or_cut_the_power(nodes: list[Node]) -> None:

@@ -141,7 +141,6 @@ def test_separate_data_pool_is_probed_and_measured(ceph, ceph_pool, open_pool, m
 
     ceph.grant(data_pool)
     assert not pool.probe().offline
-    assert pool.probe().has_data_pool
     assert pool.space().total_bytes == 5 * GIB
     guest = pool.volumes(str(uuid4()))
     assert f"data_pool: {data_pool}" in ceph.run("rbd", "info", guest.create("data", 1).location)
@@ -149,28 +148,6 @@ def test_separate_data_pool_is_probed_and_measured(ceph, ceph_pool, open_pool, m
         assert pool.probe().is_full
         guest.delete_all()
     assert not pool.probe().is_full
-
-
-def test_probe_reports_only_the_mirrored_disks_of_this_fleet(ceph, ceph_pool, open_pool):
-    def probed():
-        sample = open_pool(ceph_pool).probe()
-        assert (sample.offline, sample.has_data_pool) == ("", False)
-        return sample.has_mirrored_disks
-
-    disk = open_pool(ceph_pool).volumes(str(uuid4())).create("data", 1).location
-    foreign = f"{ceph_pool}/fleet-another1.{uuid4()}.disk"
-    assert not probed()
-
-    ceph.run("rbd", "mirror", "pool", "enable", ceph_pool, "image")
-    ceph.run("rbd", "create", "--size", "8M", foreign)
-    ceph.run("rbd", "mirror", "image", "enable", foreign, "snapshot")
-    assert not probed()
-
-    ceph.run("rbd", "mirror", "image", "enable", disk, "snapshot")
-    assert probed()
-
-    ceph.run("rbd", "mirror", "image", "disable", disk)
-    assert not probed()
 
 
 @pytest.mark.soak

@@ -21,7 +21,7 @@ def test_resize_locks_the_new_size_and_keeps_the_card(db: Database, tmp_path: Pa
     ctx = placement_setup.context(db)
     worker = worker_of(ctx, lambda name: simulated_hypervisor(tmp_path, name))
     fleet_setup.register(db, "a", backend="libvirt")
-    node_registry.report_worker(db, "a", {"version": "libvirt 9.0", "resizes": True, "features": list(Feature)})
+    node_registry.report_worker(db, "a", {"version": "libvirt 9.0", "features": list(Feature)})
     placement_setup.node(db, ctx, "a", memory_mb=8192, gpus=[gpu_setup.card("card")])
     uuid = placement_setup.created(ctx, gpus=1, memory_mb=1024).uuid
     finish_operations(db, worker, uuid)

@@ -9,7 +9,6 @@ import pytest
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import operations
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict, InstanceProtected
@@ -17,7 +16,6 @@ from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.operations.moves.migration_requests import migrate_instance
-from fleet.services.operations.node import guests
 from fleet.services.recovery import lost_node
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
@@ -107,17 +105,6 @@ def test_repeated_update_wakes_the_worker_again_and_a_dry_run_never(site):
     wake.assert_not_called()
     update(replace(site.context, wake=wake), uuid, name="db")
     wake.assert_called_once()
-
-
-@pytest.mark.parametrize(("report", "wake_ups"), [({}, 0), ({"updates": True}, 1)])
-def test_only_a_worker_with_the_ability_is_woken(site, report, wake_ups):
-    uuid = running(site).uuid
-    site.as_node("n1").call(guests.report_worker, "n1", Abilities(version="9.0.0", **report))
-    wake = Mock()
-
-    update(replace(site.context, wake=wake), uuid, name="db")
-
-    assert wake.call_count == wake_ups
 
 
 def test_protected_instance_is_not_rebuilt_but_its_node_can_be_given_up(site):

@@ -46,7 +46,7 @@ def power(site, uuid, *kinds):
 def lack(site, feature, *names):
     for name in ("n1", *OTHERS):
         features = [offered for offered in Feature if offered is not feature or name not in names]
-        worker = {"networks": ["lan"], "landing": {"uri": name}, "evacuates": True, "features": features}
+        worker = {"networks": ["lan"], "landing": {"uri": name}, "features": features}
         node_registry.report_worker(site.db, name, worker)
     site.context.views.refresh()
 

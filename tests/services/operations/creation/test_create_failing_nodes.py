@@ -15,15 +15,13 @@ import pytest
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
-from fleet.ledger.records import events, images, operations
+from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
 from fleet.services.base.configuration import Configuration
 from fleet.services.monitoring.metrics import Gauges
-from fleet.services.operations.creation import create
 from fleet.services.operations.engine import held_operation
 from tests.servers import wait_until
 from tests.support.api.views import scraped
@@ -246,33 +244,3 @@ def test_create_that_fails_by_its_own_request_counts_against_no_node(rig: Rig) -
 
     assert outcomes(rig, created.operation_id)[-1] is WorkResult.FAILED
     assert [ranks_last(rig, name) for name in ("n1", "n2", "n3")] == [None] * 3
-
-
-@pytest.mark.parametrize(
-    ("request_fields", "counts"),
-    [
-        ({}, True),
-        ({"image": "uploaded", "memory_mb": 256}, True),
-        ({"memory_mb": 1}, False),
-        ({"image": "uploaded", "memory_mb": 128}, False),
-        ({"image": "remote"}, False),
-    ],
-)
-def test_report_of_older_worker_counts_only_for_a_sound_request(rig: Rig, request_fields: dict, counts: bool) -> None:
-    for number, (name, url) in enumerate({"uploaded": "", "remote": "https://images.example/kernel"}.items()):
-        image = Image(
-            id=f"7c3f0f4e-6a2b-4f0e-9d51-1f0c7d0f8b1{number}",
-            name=name,
-            format=ImageFormat.KERNEL,
-            arch="amd64",
-            min_disk_gb=0,
-            file=ImageFile("ab" * 32, 2**20, url),
-            initrd=ImageFile("cd" * 32, 100 * 2**20, url),
-        )
-        images.add(rig.db, image)
-    created = rig.create(placement={"node": "n1"}, **request_fields)
-    leased = operations.lease(rig.db, created.operation_id, "older", 60)
-
-    rig.as_node("n1").call(create.count_failure, leased, "libvirt: internal error")
-
-    assert (ranks_last(rig, "n1") is not None) is counts

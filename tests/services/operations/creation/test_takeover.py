@@ -16,7 +16,6 @@ from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
 from fleet.services.audit.adopt import adopt
 from fleet.services.conditions import of_guests
-from fleet.services.operations.creation.takeover import adopted_definition
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power import power
 from fleet.services.scheduling.place import Refusal
@@ -177,14 +176,6 @@ def test_start_with_virsh_afterwards_is_a_condition_and_keeps_the_successor_off(
     site.power(OLD, "stop")
     site.power(uuid, "start")
     assert probed(site.db, of_guests.probe(site.db)) == {}
-
-
-def test_earlier_worker_gives_no_definition(site):
-    def ask_earlier_worker(node_id, question):
-        return site.ctx.ask(node_id, {key: value for key, value in question.items() if key != "definition"})
-
-    with pytest.raises(Conflict, match="upgrade it"):
-        adopted_definition(replace(site.ctx, ask=ask_earlier_worker), OLD)
 
 
 def test_route_is_for_the_admin_and_safe_to_repeat(site):

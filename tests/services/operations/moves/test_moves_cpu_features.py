@@ -22,7 +22,7 @@ NEW = [*OLD, "avx512f"]
 
 def report(site, **features):
     for name, offered in features.items():
-        worker = {"networks": ["lan"], "landing": {"uri": name}, "evacuates": True, "cpu_features": offered}
+        worker = {"networks": ["lan"], "landing": {"uri": name}, "cpu_features": offered}
         node_registry.report_worker(site.db, name, worker)
 
 

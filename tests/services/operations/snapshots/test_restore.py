@@ -236,7 +236,7 @@ def test_migration_behind_a_restore_does_not_go_to_a_node_without_the_restored_d
     execute(site.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.virtual_hardware')")
     restore = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
     migration = begin(site, uuid, "n2")
-    site.as_node("n2").call(guests.report_worker, "n2", Abilities(version="1"))
+    guests.report_worker(site.as_node("n2").scope, "n2", Abilities(version="1"))
 
     assert site.carry_out(restore) == "done"
     assert site.carry_out(migration) == "failed"

@@ -15,10 +15,8 @@ REAL = NodeAbilities(
     has_worker=True,
     storage="nfs",
     endpoint=MigrationEndpoint(uri="real"),
-    resizes=True,
-    evacuates=True,
 )
-SIMULATED = replace(REAL, node_id=2, name="simulated", is_simulated=True, has_worker=False, storage="", evacuates=False)
+SIMULATED = replace(REAL, node_id=2, name="simulated", is_simulated=True, has_worker=False, storage="")
 FOREIGN = replace(SIMULATED, node_id=3, name="foreign", is_simulated=False, endpoint=None)
 NODES = [
     REAL,
@@ -27,7 +25,6 @@ NODES = [
     replace(REAL, node_id=4, name="shared"),
     replace(REAL, node_id=5, name="local", storage=""),
     replace(REAL, node_id=6, name="no-certificate", endpoint=None),
-    replace(REAL, node_id=7, name="old", evacuates=False),
     replace(SIMULATED, node_id=8, name="simulated-2"),
     replace(FOREIGN, node_id=9, name="foreign-2"),
 ]
@@ -36,7 +33,7 @@ NODES = [
 @pytest.mark.parametrize(
     ("source", "way", "expected"),
     [
-        (REAL, Way.MIGRATE, ["local", "old", "shared"]),
+        (REAL, Way.MIGRATE, ["local", "shared"]),
         (REAL, Way.REBUILD, ["local", "no-certificate", "shared"]),
         (REAL, Way.RESTART, ["no-certificate", "shared"]),
         (SIMULATED, Way.MIGRATE, ["simulated-2"]),

@@ -39,7 +39,6 @@ def test_purge_of_an_undeletable_leftover_is_noticed_before_the_next_survey(monk
     monkeypatch.setattr(probe, "time", Mock(monotonic=lambda: 0))
     monkeypatch.setattr(probe, "pool_map_of", Mock())
     monkeypatch.setattr(probe, "read_data_pool", lambda images: "vms")
-    monkeypatch.setattr(probe, "mirrored_names", lambda ceph, pool: [])
     monkeypatch.setattr(probe, "osds_of_rule", lambda dump, rule: {0})
     monkeypatch.setattr(probe.Probe, "_checked_identity", lambda self, pool_map: "identity")
     images = Mock(ceph_pool="vms", prefix="fleet.")

@@ -206,7 +206,7 @@ class DiskCopy:
         def is_own_reader(domain: Any) -> bool:
             if domain.name() == attempt.reader_name:
                 return title_of(domain) == attempt.key  # another fork may have started it
-            return bool(domain.name() == READER_PREFIX + attempt.key)  # compat(0.2.0): it names a reader so
+            return bool(domain.name() == READER_PREFIX + attempt.key)  # stored(0.2.0): the name of its readers
 
         def end_mirrors(connection: Any) -> None:
             for domain in connection.listAllDomains(self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):

@@ -125,7 +125,7 @@ class GuestSwaps:
 
 
 def _has_used(domain: Any | None, swap: DiskSwap, intent: Intent) -> bool:
-    """`virsh start` and earlier releases know nothing of swaps. What the guest has written since must not be lost."""
+    """`virsh start` knows nothing of swaps. What the guest has written since must not be lost."""
     has_memory = domain is not None and bool(domain.isActive() or domain.hasManagedSaveImage())
     return swap.would_lose_data(intent, has_memory=has_memory)
 

@@ -12,7 +12,7 @@ from fleet.model.guest_devices import GuestFirmware, GuestOs
 
 
 def present_hardware_in(domain: ET.Element) -> dict[str, Any]:
-    """Leave out what an operator has added. No update removes that, so it would stay pending and block a rollback."""
+    """Leave out what an operator has added. No update removes that, so it would stay pending for ever."""
     present = dict(applied_devices(metadata_of(domain)).stored())
     if present.get("os") == GuestOs.OTHER:  # its domain equals that of Linux
         del present["os"]

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from alembic import op
+
 from fleet.ledger.migrations.rewriting import Row, rewrite
 
 revision = "r0040"
@@ -23,6 +25,7 @@ HOST_FEATURES = frozenset(
         "vmxnet3",
     }
 )
+WORKER_FLAGS = frozenset({"resizes", "forks", "evacuates", "updates"})  # every worker does all this
 GUEST_FLAGS = {"uefi": "has_uefi", "tpm": "had_tpm", "snapshots": "own_disk", "new_machine_id": "has_new_machine_id"}
 
 
@@ -31,12 +34,15 @@ def upgrade() -> None:
     has_features = "JSON_EXTRACT(guest, '$.features') IS NOT NULL OR JSON_EXTRACT(request, '$.features') IS NOT NULL"
     rewrite("instances", _instance, key=("uuid",), documents=("guest", "request"), where=has_features)
     rewrite("node_spawns", _spawn, key=("arch", "pool"), documents=("request",))
+    # The reconciler computes these again. Until then, their readers do without them.
+    for name, newest_key in (("node_troubles", "undeletable"), ("broken_constraints", "by_namespace")):
+        op.execute(f"DELETE FROM summaries WHERE name = '{name}' AND JSON_EXTRACT(content, '$.{newest_key}') IS NULL")
 
 
 def _node(row: Row) -> Row | None:
     if not row["worker"]:
         return None
-    worker = _with_host_features(row["worker"])
+    worker = {name: value for name, value in _with_host_features(row["worker"]).items() if name not in WORKER_FLAGS}
     return None if worker == row["worker"] else {"worker": worker}
 
 

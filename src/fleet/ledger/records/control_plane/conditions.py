@@ -39,7 +39,7 @@ FORGET_MUTES = Sql("DELETE FROM condition_mutes WHERE ends_at <= {now}")
 
 
 def histories(source: Source) -> dict[str, Tracked]:
-    """Return them by id. During an upgrade, a newer reconciler may have stored kinds that this release leaves out."""
+    """Return them by id. A kind that only an earlier release had is left out."""
     rows = ALL.all(source)
     return {row["id"]: _tracked(row) for row in rows if row["id"].partition(":")[0] in _KNOWN_KINDS}
 

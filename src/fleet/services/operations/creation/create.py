@@ -6,7 +6,7 @@ wake-up, the sweeper wakes the operation.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger import takeovers
@@ -20,7 +20,6 @@ from fleet.ledger.records.operations import OperationChange
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.errors import OperationLeaseLost, StrategyUnavailable
-from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult
@@ -33,7 +32,7 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.creation import joining, wait_queue
 from fleet.services.operations.creation.new_instance import Created, place_new, prepare, replayed, with_image
-from fleet.services.operations.engine.definition import Definition, definition_from, definition_of
+from fleet.services.operations.engine.definition import Definition, definition_from
 from fleet.services.operations.engine.guest_facts import facts_of, with_missing_tpm
 from fleet.services.operations.engine.held_operation import (
     BEING_DELETED,
@@ -51,7 +50,6 @@ from fleet.services.scheduling.place import Refusal, place
 from fleet.services.scheduling.reschedule import original_request
 
 PLACEMENT_ATTEMPTS_MAX = 3
-SOUND_MEMORY_MB: Final = 64  # QEMU starts any guest with this much, besides its kernel and initrd
 
 
 # The request
@@ -143,27 +141,10 @@ def decline(operation: HeldOperation, reason: Text, preflight: Details | None = 
 
 
 @operation_call("create.count_failure", OperationKind.CREATE)
-def count_failure(operation: HeldOperation, error: Text, *, by_node: bool = False) -> None:
-    """`by_node`: the worker has ruled out the request as the cause. compat(0.1.0): its workers report all failures."""
-    if not by_node and _may_fail_anywhere(operation):
-        return
+def count_failure(operation: HeldOperation, error: Text) -> None:
+    """The worker has ruled out the request as the cause."""
     if operations.note_failure(operation.db, operation.leased):
         _count_failure(operation, error)
-
-
-def _may_fail_anywhere(operation: HeldOperation) -> bool:
-    """Whether the request has something that can fail a create on a sound node."""
-    instance = operation.instance()
-    spec = definition_of(operation, instance).spec if instance else None
-    if spec is None or spec.gpu_profile or spec.request.get("max_memory_mb") or spec.request.get("max_cpus"):
-        return True
-    if any(disc.file.url for disc in spec.discs if disc is not None):
-        return True
-    if spec.boot is None:
-        return spec.memory_mb < SOUND_MEMORY_MB
-    has_other_server = any(file.url for file in spec.boot.files)
-    loaded_bytes = sum(file.size_bytes for file in spec.boot.files) if spec.boot.format is ImageFormat.KERNEL else 0
-    return has_other_server or spec.memory_mb < SOUND_MEMORY_MB + loaded_bytes // 2**20
 
 
 def _count_failure(operation: HeldOperation, error: str) -> None:

@@ -65,7 +65,7 @@ class Created:
     warnings: tuple[str, ...] = ()
 
     def kept(self) -> dict[str, Any]:
-        """Return the response to a retry. compat(0.1.0): it reads this too, and knows no warnings."""
+        """Return the response to a retry. The warnings describe only the first attempt."""
         return {field.name: getattr(self, field.name) for field in fields(self) if field.name != "warnings"}
 
 

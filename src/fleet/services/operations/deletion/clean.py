@@ -36,7 +36,7 @@ def deleting_files(uuid: str, move: Reservation, node_id: int) -> NewOperation:
 
 
 def keeping_disk(uuid: str, move: Reservation, node_id: int) -> NewOperation:
-    """Return the operation that removes a stale domain. It never deletes a disk, also on a worker of 0.1.0."""
+    """Return the operation that removes a stale domain. It never deletes a disk."""
     has_own_folders = not move.shared_pools >= move.pools_on(node_id)
     return _after_move(uuid, move, node_id, KEEP_DISKS, set_aside=has_own_folders)
 
@@ -151,19 +151,16 @@ def kept_events(operation: HeldOperation, message: str, **paths: object) -> tupl
 
 @dataclass(frozen=True, slots=True)
 class Leftover:
-    disk_in_use: bool  # compat(0.2.0): it knows only this, which is about the default pool
-    pools_in_use: tuple[str, ...] | None = None  # the node's shared pools in which the guest has disks
+    pools_in_use: tuple[str, ...]  # the node's shared pools in which the guest has disks
     data_disks: tuple[str, ...] | None = None  # the files of any others are set aside; None: all go
 
     def unused(self, pools: Iterable[str]) -> tuple[str, ...]:
-        if self.pools_in_use is None:
-            return tuple(pool for pool in pools if pool == DEFAULT_POOL and not self.disk_in_use)
         return tuple(pool for pool in pools if pool not in self.pools_in_use)
 
 
 def _leftover_on(db: Database, uuid: str, node_id: int) -> Leftover:
     in_use = migration.pools_seen(db, uuid, node_id)
-    return Leftover(DEFAULT_POOL in in_use, tuple(sorted(in_use)))
+    return Leftover(tuple(sorted(in_use)))
 
 
 @node_call("create.leftover")
@@ -188,7 +185,7 @@ def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
         return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
     if operations.charged_node(operation.db, uuid) == node_id:
         if _undoes_fork(operation):
-            return Leftover(disk_in_use=False, pools_in_use=())
+            return Leftover(pools_in_use=())
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
     found = _leftover_on(operation.db, uuid, node_id)
     instance = operation.instance()

@@ -1,6 +1,6 @@
 """The first call of an attempt: it takes the lease, and makes the calls that the worker would make next.
 
-Each step is the call that a worker of 0.1.0 makes on its own, with its own commit. So a crash leaves the same states:
+Each step has its own commit, so a crash leaves one of these states:
 
 | step                      | stored afterwards     | if the worker hears no more                                      |
 |---------------------------|-----------------------|------------------------------------------------------------------|

@@ -47,7 +47,6 @@ from fleet.services.operations.engine.held_operation import (
 from fleet.services.operations.engine.submit import submit
 from fleet.services.operations.engine.undo import Leftovers, abort_move, leftovers_of
 from fleet.services.operations.moves import displaced_disks
-from fleet.services.operations.moves.move_job import MoveJob
 from fleet.services.operations.power import end_rescue
 from fleet.services.operations.snapshots import restored_hardware
 
@@ -61,7 +60,8 @@ _ROOT_ACTIONS: Final[dict[str, DiskAction]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EvacuationJob(MoveJob):
+class EvacuationJob:
+    shared_pools: frozenset[str]  # in these, the destination sees the guest's files already
     definition: Definition
     interruption: str | None
     displacement: Displacement | None = None
@@ -134,7 +134,6 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         abandoned.append(stale_source)
     return EvacuationJob(
         definition=_definition(operation, instance, actions),
-        shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         interruption=interruption.reason if interruption else None,
         displacement=displacement,
@@ -254,8 +253,7 @@ def _ids_afterwards(operation: HeldOperation, instance: InstanceView, actions: D
 
 
 @operation_call("evacuate.abort", OperationKind.EVACUATE)
-def abort(operation: HeldOperation, error: Text, *, has_begun: bool = False) -> WorkResult:
-    """compat(0.2.0): its workers send `has_begun`, which the stored step says too."""
+def abort(operation: HeldOperation, error: Text) -> WorkResult:
     reservation = _reservation(operation, operation.instance())
     stored = operations.get(operation.db, operation.leased.uuid)  # `leased` may have the step from before this attempt
     if reservation is None or stored is None:

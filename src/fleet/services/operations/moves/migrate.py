@@ -47,7 +47,6 @@ from fleet.ledger.records.operations import NewParams
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
 from fleet.model import cpu_features
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost, WorkerUnavailable
 from fleet.model.features import Feature
@@ -66,21 +65,20 @@ from fleet.model.operation_params import MigrationParams, ResizeParams
 from fleet.model.present_hardware import features_of_guest
 from fleet.model.task import PARALLEL
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import Id, Lane, NodeScope, node_call
+from fleet.services.base.calls import Lane
 from fleet.services.operations.boot.hardware import Equipment, equipment_of
 from fleet.services.operations.creation import addresses
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine import stalls
 from fleet.services.operations.engine.definition import Definition, definition_of
 from fleet.services.operations.engine.guest_facts import facts_of
-from fleet.services.operations.engine.held_operation import CANCELLED, HeldOperation, Text, interruption, operation_call
+from fleet.services.operations.engine.held_operation import CANCELLED, HeldOperation, Text, operation_call
 from fleet.services.operations.engine.undo import Leftovers, abort_move
 from fleet.services.operations.moves import hardware_moves, moved_networks
 from fleet.services.operations.moves.migration_destinations import (
     offline_pool_problem,
     reported_abilities,
 )
-from fleet.services.operations.moves.move_job import MoveJob
 from fleet.services.operations.node.node_queries import Copy, ask_variables, copy_on, take_console
 from fleet.services.scheduling import machine_choice
 
@@ -89,7 +87,8 @@ TURN_SECONDS: Final = 2.0  # between two tries of a copy that waits for other mi
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MigrationJob(MoveJob):
+class MigrationJob:
+    shared_pools: frozenset[str]  # in these, the destination sees the guest's files already
     step: MigrationStep
     running: bool
     sleeping: bool
@@ -159,7 +158,6 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         step=step,
         running=instance.state is not InstanceState.STOPPED,
         sleeping=instance.sleeping,
-        shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         is_urgent=leased.step == MigrationStep.CANCEL
         or instance.state is InstanceState.DELETING
@@ -229,10 +227,9 @@ def _preparation(
         return operation.scope.call(abort, leased, obstacle)
     if addresses.awaits_first_report(instance):
         return operation.wait("waits until its node has read the guest's seed", ASK_AGAIN_SECONDS)
-    name = instance.guest.get("host_name") or instance.name  # compat(0.1.0): its worker makes the seed from this
     return replace(
         job,
-        definition=definition_of(operation, instance, name=name, disk_gb=instance.sizes.current.disk_gb),
+        definition=definition_of(operation, instance, disk_gb=instance.sizes.current.disk_gb),
         cpu_features=tuple(cpu_features.of_guest(instance.guest)),
         needs_variables=instance.pool not in job.shared_pools and _may_have_variables(instance),
     )
@@ -265,7 +262,7 @@ def variables(operation: HeldOperation) -> Variables | WorkResult:
 
 
 @operation_call("migrate.prepared", OperationKind.MIGRATE)
-def prepared(operation: HeldOperation, buffered_disks: list[Text] | None = None) -> WorkResult:
+def prepared(operation: HeldOperation, buffered_disks: list[Text]) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.PREPARE)
     if operation.is_blocked():
         return operation.wait_while(operation.is_blocked)
@@ -385,9 +382,3 @@ def abort(operation: HeldOperation, why: Text, *, cancelled: bool = False, occup
     if plan.operation:
         operation.ctx.wake(WakeUp(plan.operation.uuid, reservation.destination))
     return WorkResult(ending.state)
-
-
-@node_call("migrate.is_cancelled", Lane.POLL)
-def is_cancelled(scope: NodeScope, uuid: Id) -> bool:
-    """compat(0.1.0): only its workers call this."""
-    return scope.call(interruption, uuid) is not None

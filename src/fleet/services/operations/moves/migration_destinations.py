@@ -78,9 +78,8 @@ def resize_destinations(
         reachable = allowed_destinations(ctx, instance.without_pin() if instance.is_on_pin else instance, None, None)
     except Conflict:
         reachable = []
-    able = {node.name for node in nodes if node.resizes}  # compat(0.1.0)
     adding_devices = hardware_moves.nodes_adding_devices(ctx.database, instance, resources)
-    able -= {node.name for node in nodes if node.node_id in adding_devices}
+    able = {node.name for node in nodes if node.node_id not in adding_devices}
     if reachable is not None:
         able &= set(reachable)
     return None if len(able) == len(nodes) else sorted(able | {instance.node or ""})

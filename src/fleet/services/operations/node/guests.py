@@ -47,7 +47,6 @@ _START_CAUSES: Final = {StopCause.HOST: "its node was restarted", StopCause.BLOC
 class WantedRecord:
     node: str
     record: DomainRecord
-    takes_newer: bool = False  # compat(0.3.0): its API lacks `offer_record`
 
 
 def on_node(scope: NodeScope, node_id: int, uuid: str) -> InstanceView | None:
@@ -56,12 +55,8 @@ def on_node(scope: NodeScope, node_id: int, uuid: str) -> InstanceView | None:
     return instance if instance and instance.node_id == node_id and not instance.external else None
 
 
-@node_call("worker.report")
 def report_worker(scope: NodeScope, node: str, abilities: Abilities) -> bool:
-    """False: the node is not registered.
-
-    compat(0.1.0): only its workers make this call themselves. Later ones reach it through `node_report.report`.
-    """
+    """False: the node is not registered."""
     scope.require(node)
     if scope.node and len(repr(abilities)) > ABILITIES_CHARACTERS_MAX:
         raise invalid("abilities", f"must have at most {ABILITIES_CHARACTERS_MAX} characters")
@@ -87,7 +82,7 @@ def record(scope: NodeScope, uuid: Id) -> WantedRecord | None:
         return None
     if instance.external or instance.state not in POWERED or migration.reservation(scope.db, uuid):
         return None
-    return WantedRecord(instance.node, record_of(instance), takes_newer=True)
+    return WantedRecord(instance.node, record_of(instance))
 
 
 @node_call("guests.offer_record")

@@ -44,13 +44,13 @@ class _DisksAnswer(BaseModel, defer_build=True):
 
 
 class DefinitionAnswer(BaseModel, defer_build=True):
-    xml: str = ""
-    host_boot_id: str = ""
+    xml: str
+    host_boot_id: str
 
 
 class _DomainsAnswer(BaseModel, defer_build=True):
     domains: list[Domain]
-    has_more: bool = False  # compat(0.1.0): its workers answer with all domains at once
+    has_more: bool = False  # only if the question asks for pages
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,18 +108,13 @@ def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
 def ask_domain(
     ctx: NodeAccess, node_id: int, node: str, uuid: str, *, adopt: Mapping[str, str] | None = None
 ) -> Domain | None:
-    """Return one domain with its request. compat(0.3.0): its workers ignore `only`, and list all."""
+    """Return one domain with its request."""
     answer = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "only": uuid}, _DomainsAnswer)
-    return next((domain for domain in answer.domains if domain.uuid == uuid), None)
+    return next(iter(answer.domains), None)
 
 
 def ask_definition(ctx: NodeAccess, node_id: int, node: str, uuid: str) -> DefinitionAnswer:
-    """compat(0.4.0): its workers ignore `definition`, and list the domain as the other fields say."""
-    question = {"node": node, "definition": uuid, "adopt": None, "only": uuid}
-    answer = ask_node(ctx, node_id, question, DefinitionAnswer)
-    if not answer.xml:
-        raise Conflict(f"the worker of node {node} cannot send the definition of a guest; upgrade it")
-    return answer
+    return ask_node(ctx, node_id, {"node": node, "definition": uuid}, DefinitionAnswer)
 
 
 def ask_whole_domains(
@@ -154,10 +149,9 @@ def worker_answers(ctx: Context, node: NodeView) -> bool:
     """Whether the worker is alive, even if its hypervisor hangs. Raises QueueUnavailable if Redis fails."""
     if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
         return False
-    # compat(0.1.0): its worker ignores `ping`, and lists its domains as the other fields say.
-    question = {"ping": True, "node": node.name, "adopt": None, "requests": False}
+    question = {"ping": True, "node": node.name, "answer_seconds": ctx.configuration().pace.ping_seconds}
     try:
-        ctx.ask(node.node_id, {**question, "answer_seconds": ctx.configuration().pace.ping_seconds})
+        ctx.ask(node.node_id, question)
     except WorkerUnavailable as error:
         return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
     return True
@@ -167,7 +161,7 @@ class Copy(Enum):
     """What one end of a migration has of the guest."""
 
     ABSENT = auto()
-    PAUSED = auto()  # unfinished; a worker of 0.1.0 also reports this for a stopped guest that has arrived
+    PAUSED = auto()  # unfinished
     COMPLETE = auto()
     UNKNOWN = auto()
 

@@ -29,7 +29,7 @@ def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities
     """`guests_digest` is that of the last answer. None: the node is not registered."""
     scope.require(node)
     if abilities is not None:
-        scope.call(report_worker, node, abilities)
+        report_worker(scope, node, abilities)
     found = report_state.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
     if found is None:
         return None

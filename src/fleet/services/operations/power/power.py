@@ -250,10 +250,9 @@ class PowerJob:
     sizes: GuestSizes | None  # None: the guest has the size of its charge
     paused: bool = False
     equipment: Equipment | None = None
-    records_cuts: bool = False  # compat(0.3.0): its API lacks the call `power.cutting`
     rescue_pool: str | None = None  # where a stop removes the disk of a rescue
-    follows_host_boot: bool = False  # compat(0.4.0): its API lacks the call `safeguard.boot`
-    redefinition: Redefinition | None = None  # compat(0.4.0): its workers ignore this, and keep their definition
+    follows_host_boot: bool = False  # the guest may have gone to another node while its host was off
+    redefinition: Redefinition | None = None
 
 
 @operation_call("power.begin", *RESULTS)
@@ -295,7 +294,6 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
         sizes=sizes,
         paused=paused,
         equipment=equipment,
-        records_cuts=True,
         follows_host_boot=follows_host_boot and not (equipment and equipment.problem),  # a problem ends it anyway
         rescue_pool=instance.pool if instance.rescue and kind is OperationKind.STOP else None,
         redefinition=stale_target.redefinition(operation, instance),

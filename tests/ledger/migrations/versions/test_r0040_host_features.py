@@ -11,7 +11,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.migrations.versions import r0040_host_features
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
+from fleet.ledger.records.control_plane import summaries
+from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.present_hardware import features_of_guest
+from fleet.services.monitoring import node_troubles, rule_check
 from tests.support.ledger.fleet_setup import execute
 from tests.support.services import placement_setup
 
@@ -65,9 +68,21 @@ def test_nodes_and_requests_keep_only_features_of_a_host(db: Database, uuid: str
     features = ["uefi", "drives", "increments"]
     request = {**instances.get(db, uuid).request, "features": features}
     execute(db, "UPDATE instances SET request = :request", request=json.dumps(request))
-    execute(db, "UPDATE nodes SET worker = :worker", worker=json.dumps({"version": "9", "features": features}))
+    worker = {"version": "9", "features": features, "resizes": True}
+    execute(db, "UPDATE nodes SET worker = :worker", worker=json.dumps(worker))
 
     upgrade_twice(db)
 
     assert instances.get(db, uuid).request == request | {"features": ["uefi"]}
     assert node_registry.get(db, "a").worker == {"version": "9", "features": ["uefi"]}
+
+
+@pytest.mark.parametrize(("body", "count"), [({"count": 2}, None), ({"count": 2, "by_namespace": {"ci": 1}}, 1)])
+def test_only_summaries_that_lack_a_key_go(db: Database, body: dict[str, Any], count: int | None) -> None:
+    nothing = {"items": [], "total": 0}
+    db.unit(lambda conn: summaries.store(conn, Subject.BROKEN_CONSTRAINTS, body))
+    db.unit(lambda conn: summaries.store(conn, Subject.NODE_TROUBLES, {"broken": nothing, "pressed": nothing}))
+
+    upgrade_twice(db)
+
+    assert (rule_check.last_count(db, "ci"), node_troubles.stored(db)) == (count, None)
