@@ -13,7 +13,7 @@ from threading import Thread
 
 from daemons import end_imports
 from fleet.agent import clean_stop
-from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
+from fleet.agent.api_client import NodeApiClient, check_access, has_token
 from fleet.agent.arrivals import ArrivalWatch
 from fleet.agent.departures import DepartureWatch
 from fleet.agent.drivers import (
@@ -55,11 +55,10 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         if lockless_pools(settings):
             arrivals = ArrivalWatch(measurer.hypervisor)
             Thread(target=arrivals.run, args=(daemon.stop,), name="arrivals", daemon=True).start()
-    if settings.database_url:
+    uses_database = settings.database_url and (daemon.options.simulated or not has_token(settings))
+    if uses_database:
         from fleet.ledger.db.database import Database  # noqa: PLC0415 - a node with a token needs no SQLAlchemy
 
-        if not daemon.options.simulated:
-            log_how_to_switch()
         database = Database(settings.database_url)
         resources = Resources(NodeScope(database), measurer, follows_pace=not daemon.once)
         reachable = daemon.wait_for_database(database)
@@ -73,7 +72,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         sys.stdout.write(json.dumps({"published": published, "of": len(measurer.names())}) + "\n")
         return DONE if published == len(measurer.names()) else BROKEN
     # Only the API can reach another node's worker.
-    if isinstance(measurer, RealNode) and not settings.database_url and lockless_pools(settings):
+    if isinstance(measurer, RealNode) and not uses_database and lockless_pools(settings):
         departures = DepartureWatch(resources.control, measurer.hypervisor)
         Thread(target=departures.run, args=(daemon.stop,), name="departures", daemon=True).start()
     daemon.notifier.ready()
@@ -115,7 +114,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         hardware=_hardware(settings),
         load=LoadMeter(driver.counters),
         certificates=_certificates(settings),
-        token_file=None if settings.database_url else Path(settings.node_token_file),
+        token_file=Path(settings.node_token_file) if has_token(settings) else None,
         read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
         read_pools=pools.read if settings.node_is_hypervisor else dict,
         read_network_problem=partial(read_network_problem, parse_networks(settings.node_networks)),

@@ -12,7 +12,7 @@ from threading import Event, Thread
 from daemons import end_imports
 from fleet import bootstrap
 from fleet.agent import allocator, clean_stop
-from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
+from fleet.agent.api_client import NodeApiClient, check_access, has_token
 from fleet.agent.attach import Consoles
 from fleet.agent.attempt import Heartbeat, WorkerContext
 from fleet.agent.block_watch import BlockWatch
@@ -83,7 +83,8 @@ def prepare(settings: Settings, given: argparse.Namespace) -> Callable[[str], Hy
     allocator.use_one_arena()
     if given.nodes or given.all_simulated:
         settings.require("DATABASE_URL")  # a token is valid for one node
-    check_access(settings)
+    else:
+        check_access(settings)
     described = read_nodes(given.simulated) if given.simulated else ()
     if given.nodes or given.all_simulated:
         return simulated_drivers(settings, described)
@@ -152,7 +153,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             unblocker=Unblocker(worker, block_watch.stopping) if block_watch else None,
         )
         threads["questions"] = partial(answer_questions, client, loop.node_ids, answer, lost=loop.inbox.doubt_server)
-        if node and settings.node_backend == LIBVIRT and settings.node_token_file:
+        if node and settings.node_backend == LIBVIRT:
             threads["image copies"] = CopySender(control, image_cache_of(settings)).run
         for name, run in threads.items():
             Thread(target=run, args=(daemon.stop,), name=name, daemon=True).start()
@@ -207,13 +208,11 @@ def _watch_many_nodes(worker: WorkerContext, loop: Worker, given: argparse.Names
 
 
 def _reach_control_plane(settings: Settings, daemon: DaemonContext, node: str, slots: int) -> ControlPlane | None:
-    """Wait for the API, or for the database if this process may use it. None: a signal stopped the daemon."""
-    if not settings.database_url:
+    """Wait for the API, or for the database if the nodes are simulated. None: a signal stopped the daemon."""
+    if node and has_token(settings):
         api = NodeApiClient(settings)
         reachable = daemon.wait_for("the API", lambda: api.call(calls.ping))
         return api if reachable else None
-    if node:
-        log_how_to_switch()
     context = bootstrap.build(settings, daemon.environ, pool_size=slots + 4)
     reachable = daemon.wait_for_database(context.database)
     return NodeScope(context.database, context) if reachable else None

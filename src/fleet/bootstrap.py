@@ -19,6 +19,7 @@ from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
+from fleet.services.access import node_releases
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
 from fleet.services.base.failing import FailingNodes
@@ -40,7 +41,7 @@ def build(settings: Settings, environ: Mapping[str, str], *, pool_size: int = PO
     return replace(
         with_parts(settings, database, wake, environ),
         flush_wake_ups=wake.flush,
-        ask=questions.ask,
+        ask=partial(node_releases.ask_own, database, questions.ask),
         open_console=partial(ConsoleChannel.of_api, settings.redis_url),
     )
 

@@ -13,7 +13,14 @@ COLLECTIONS = Path(__file__).parents[2] / "deploy/ansible/collections"
 def test_instance_counts_as_absent_only_if_its_delete_succeeds(monkeypatch, ending):
     monkeypatch.syspath_prepend(COLLECTIONS)
     checks = import_module("ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks")
-    delete = {"uuid": "d", "kind": "delete", "requested_kind": "delete", "state": "pending", "instance_uuid": "i", "finished_at": None}
+    delete = {
+        "uuid": "d",
+        "kind": "delete",
+        "requested_kind": "delete",
+        "state": "pending",
+        "instance_uuid": "i",
+        "finished_at": None,
+    }
     instance = mock.Mock(uuid="i", state="running")
     run = mock.Mock(is_check=False, options={"wait_seconds": 1})
     run.client.get.side_effect = [{"items": [delete]}, delete | {"state": ending, "error": "no room"}]

@@ -17,6 +17,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.model.units import MIB
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
+from fleet.release import RELEASE
 from fleet.services.operations.node.attach import SCREENS_OF_NAMESPACE_MAX
 from fleet.time_limit import in_thread
 from tests.benchmarks import screen_viewers
@@ -48,7 +49,7 @@ def measure() -> list[Figure]:
         memory_bytes: list[int] = []
         probes = {
             "a node call": lambda: node.post(
-                "/nodes/real/calls/domains.nodes", {"node_ids": [node_id]}
+                f"/nodes/real/calls/domains.nodes@{RELEASE}", {"node_ids": [node_id]}
             ).raise_for_status(),
             "a ping of the worker": lambda: Questions(redis).ask(node_id, {"ping": True}),
         }

@@ -9,6 +9,7 @@ import pytest
 
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.release import RELEASE
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.faults.cluster import IMAGE, NODES, SETTINGS, Cluster
@@ -44,7 +45,7 @@ class RunbookCluster(Cluster):
         (state / "guests").mkdir(parents=True, exist_ok=True)
         token, config = state / "token", state / "config"
         with closing(Client(self.api.port, token.read_text() if token.exists() else "")) as node:
-            if node.call("POST", f"/nodes/{name}/calls/guests.list", {"node": name}).status != 200:
+            if node.call("POST", f"/nodes/{name}/calls/guests.list@{RELEASE}", {"node": name}).status != 200:
                 token.write_text(self.request("POST", f"/nodes/{name}/token")["token"])
         settings = {
             "NODE_NAME": name,

@@ -1,4 +1,4 @@
-"""Node calls over HTTP, for a daemon without `DATABASE_URL`."""
+"""Node calls over HTTP, with the node's token."""
 
 import json
 import ssl
@@ -14,6 +14,7 @@ from pydantic import ValidationError
 from pydantic_core import to_json
 from urllib3 import BaseHTTPResponse
 
+from fleet.agent.drivers import LIBVIRT
 from fleet.client.transport import Host, NoAnswer, chunks
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.model.errors import (
@@ -25,6 +26,7 @@ from fleet.model.errors import (
     OperationLeaseLost,
     WorkerUnavailable,
 )
+from fleet.release import RELEASE
 from fleet.services.base.calls import Lane, NodeCall, P, R
 from fleet.telemetry import get_logger
 
@@ -63,7 +65,8 @@ class NodeApiClient:
         """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
         body = to_json(call.signature.bind(*args, **kwargs).arguments)
         what = f"the API call {call.name}"
-        return self._ask_hosts(f"calls/{call.name}", body, lane=call.lane, what=what, decode=partial(_result, call))
+        path = f"calls/{call.name}@{RELEASE}"
+        return self._ask_hosts(path, body, lane=call.lane, what=what, decode=partial(_result, call))
 
     def fetch(self, path: str) -> bytes:
         """Like `call`, for some MiB at a path below the node's."""
@@ -175,7 +178,7 @@ def _error(status: int, body: bytes) -> Exception:
     if status == HTTPStatus.UNAUTHORIZED:
         return _HostFailed("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
     if status == HTTPStatus.NOT_FOUND and NodeNotFound.code.encode() not in body:
-        return _HostFailed("it does not know this call; upgrade sf-api before the nodes")
+        return _HostFailed(f"it does not know the calls of release {RELEASE}; run one release on all hosts")
     try:
         problem = json.loads(body)
         error = FINAL_ERRORS.get(problem["code"], _HostFailed)
@@ -185,13 +188,24 @@ def _error(status: int, body: bytes) -> Exception:
     return error(detail)
 
 
+def has_token(settings: Settings) -> bool:
+    """A node with a token uses it, even on a control host, which has `DATABASE_URL` for its other daemons."""
+    return bool(settings.node_token_file and settings.api_urls)
+
+
 def check_access(settings: Settings) -> None:
-    """Raise ConfigError unless a node's daemon can use the database or the API. The token file may appear later."""
-    if settings.database_url:
+    """Raise ConfigError unless a node's daemon can make its calls. The token file may appear later."""
+    if settings.database_url and settings.node_backend != LIBVIRT:
         return
+    if settings.database_url and not has_token(settings):
+        reason = (
+            "a real node cannot use it, and needs a token: save the output of "
+            f"`fleet node token {settings.node_name} --bare` in a file, set NODE_TOKEN_FILE, API_URL and API_CA_FILE, "
+            "and remove DATABASE_URL unless this is a control host"
+        )
+        raise _invalid(settings, "DATABASE_URL", reason)
     if not settings.api_urls:
-        reason = "not set; this process needs API_URL and NODE_TOKEN_FILE, or else DATABASE_URL"
-        raise _invalid(settings, "API_URL", reason)
+        raise _invalid(settings, "API_URL", "not set; a node needs API_URL and NODE_TOKEN_FILE")
     settings.require("NODE_TOKEN_FILE")
     check_api_url(settings)
 
@@ -216,8 +230,3 @@ def is_http_url(url: str) -> bool:
         has_address = bool(parts.hostname) and parts.port != 0
         return parts.scheme in {"http", "https"} and has_address and not set(url) & set("@ ?#")
     return False
-
-
-def log_how_to_switch() -> None:
-    hint = "set API_URL and NODE_TOKEN_FILE (`fleet node token NAME`), remove DATABASE_URL and restart"
-    _log.warning("node.uses_database", risk="this node can change the whole ledger", hint=hint)

@@ -35,6 +35,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "request_timeout": (408, "The request was not sent in time"),
     "conflict": (409, "The object's state forbids it"),
     "lease_lost": (409, "The worker has lost its lease"),
+    "other_release": (409, "The node runs another release"),
     "ambiguous_name": (409, "Several instances have that name"),
     "name_taken": (409, "The namespace has an instance of that name"),
     "address_taken": (409, "Another instance has that address"),

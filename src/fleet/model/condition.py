@@ -24,6 +24,7 @@ class ConditionKind(StrEnum):
     """The values begin the ids, which operators mute and select in alerts. They never change. Causes come first."""
 
     NODE_MISSING = "node_missing"
+    NODE_OUTDATED = "node_outdated"
     FENCING_FAILED = "fencing_failed"
     FENCING_REFUSED = "fencing_refused"
     EVACUATION_WAITING = "evacuation_waiting"
@@ -96,6 +97,11 @@ class Traits(NamedTuple):
 TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.NODE_MISSING: Traits(
         "node", "A node that is not in maintenance sends no measurements.", "FleetNodeMissing"
+    ),
+    ConditionKind.NODE_OUTDATED: Traits(
+        "node",
+        "A node calls the API with another release, so it gets no work. Critical if its guests have restarted "
+        "elsewhere.",
     ),
     ConditionKind.FENCING_FAILED: Traits(
         "node", "An attempt to fence a node has failed, or was interrupted.", "FleetFencingFailed"

@@ -63,6 +63,12 @@ class Conflict(FleetError):
     code = "conflict"
 
 
+class OtherRelease(FleetError):
+    """Workers of every release take a code that they do not know for an outage of the API, and keep their guests."""
+
+    code = "other_release"
+
+
 class OperationLeaseLost(FleetError):
     """A write under the lease matched no row: another worker has the operation, or its move has ended."""
 

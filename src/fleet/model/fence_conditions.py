@@ -80,6 +80,8 @@ class Outage:
     has_announced_shutdown: bool = False  # of the whole host, not only of a daemon
     has_instances: bool = True
     is_blocked: bool = False  # the level `ceph` has fenced it, and that evacuation has ended or had ten minutes
+    is_refused: bool = False  # it lives, but calls the API with another release
+    is_refused_with_copies: bool = False  # and guests have restarted elsewhere; it cannot be told to end its own
 
     def is_due(self, config: ClusterConfig) -> bool:
         if self.is_blocked and not (self.has_instances or config.returns_nodes):  # nothing is left to do
@@ -109,7 +111,7 @@ class Outage:
     def is_explained(self) -> bool:
         """Whether its silence has a known cause, and so says nothing about that of other nodes."""
         is_closed = self.scheduling is not Scheduling.ENABLED
-        return is_closed or self.has_announced_stop or self.is_blocked or self.is_proven_off
+        return is_closed or self.has_announced_stop or self.is_blocked or self.is_proven_off or self.is_refused
 
     @property
     def is_proven_off(self) -> bool:
@@ -263,7 +265,13 @@ def refusal(
     wait_seconds = config.fence_after_seconds
     steady_needed = outage.steady_seconds_needed(steady_seconds, config) if may_run else wait_seconds
     limit = config.fence_max_per_hour
+    was_heard = findings.worker_answers or outage.read_at - outage.heard_at < wait_seconds * 1_000_000
     objections = (
+        (
+            outage.is_refused and not outage.is_refused_with_copies,
+            FenceReason.WORKER_ANSWERS,
+            "the node calls the API, but with another release",
+        ),
         (
             any(_is_contradicted(failed) for failed in failures),
             FenceReason.FAILED_BEFORE,
@@ -306,7 +314,7 @@ def refusal(
             "the node runs no guest",
         ),
         (
-            findings.worker_answers or outage.read_at - outage.heard_at < wait_seconds * 1_000_000,
+            was_heard and not outage.is_refused_with_copies,
             FenceReason.WORKER_ANSWERS,
             f"the node's worker has answered within {wait_seconds} s",
         ),

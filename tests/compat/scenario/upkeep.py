@@ -1,6 +1,7 @@
 """What keeps a fleet healthy: fencing, the relief of pressure, and back-tests."""
 
 from fleet.model.features import Feature
+from fleet.release import RELEASE
 from tests.compat.scenario.driver import DAY_SECONDS, DEAD_SECONDS, Scenario, wait_for
 from tests.support.api.served import METRICS, As
 
@@ -73,7 +74,7 @@ def add_cut_off_node(scenario: Scenario) -> None:
     token = scenario.ask("POST", "/nodes/cut-off/token")["token"]
     report = {"node": "cut-off", "guests_digest": "", "abilities": ABILITIES}
     with As.with_token(scenario.served.client(), token) as worker:
-        scenario.ask("POST", "/nodes/cut-off/calls/nodes.report", report, worker)
+        scenario.ask("POST", f"/nodes/cut-off/calls/nodes.report@{RELEASE}", report, worker)
 
 
 def add_pressure(scenario: Scenario) -> None:

@@ -30,8 +30,8 @@ def served(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Served]
         yield running
 
 
-@pytest.fixture(params=["token", "database"])
-def worker(request: pytest.FixtureRequest, served: Served, tmp_path: Path) -> Iterator[None]:
+@pytest.fixture
+def worker(served: Served, tmp_path: Path) -> Iterator[None]:
     """Its own `SNAPSHOTS_PATH` is not the store, so every byte must pass through the API."""
     served.node("n1")
     with served.admin() as admin:
@@ -45,9 +45,8 @@ def worker(request: pytest.FixtureRequest, served: Served, tmp_path: Path) -> It
         "INSTANCES_PATH": tmp_path / "instances",
         "BLOBS_PATH": tmp_path / "node-blobs",
         "SNAPSHOTS_PATH": tmp_path / "unused",
+        "DATABASE_URL": f"sqlite:///{tmp_path}/unused",  # as on a control host, where the token must win
     }
-    if request.param == "database":
-        settings["DATABASE_URL"] = served.database_url
     config = tmp_path / "node.config"
     config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
     process = ForkedDaemon(

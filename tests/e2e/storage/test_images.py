@@ -17,6 +17,7 @@ import pytest
 from fleet.agent.image_copies import RETRY_SECONDS, CopySender
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.release import RELEASE
 from tests.hypervisor.image_files import CLUSTER, bzimage, digest, qcow2, raw, serving
 from tests.support.api.served import As, Fleet, Names, Served, assert_problem
 from tests.support.storage.iso_files import iso
@@ -292,7 +293,7 @@ def test_node_supplies_missing_copy_and_nothing_else(
 
     now = 0.0
     tokens = iter(["revoked", node.token])
-    control = SimpleNamespace(call=lambda call: node.post(f"/nodes/{node_name}/calls/{call.name}", {}).json())
+    control = SimpleNamespace(call=lambda call: node.post(f"/nodes/{node_name}/calls/{call.name}@{RELEASE}", {}).json())
     cache = ImageCache(tmp_path, api_urls=[served.url], token=lambda: next(tokens), reservation_bytes=0)
     sender = CopySender(control, cache, clock=lambda: now)
     for _ in range(2):  # the second round is too early for another try

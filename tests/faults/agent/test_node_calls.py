@@ -30,6 +30,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.rescue import Rescue
 from fleet.model.sizes import GuestSizes, Size
+from fleet.release import RELEASE
 from fleet.services.access.authentication import Authenticator, Caller
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.base.calls import CALLS, Lane
@@ -247,13 +248,13 @@ def node_settings(rig: Rig, admin: Client, *ports: int) -> dict[str, str]:
 @pytest.mark.system
 def test_route_checks_token_and_arguments(rig: Rig, start_api: StartApi) -> None:
     api = start_api()
-    admin, path = api.client(), "/nodes/n1/calls/guests.list"
+    admin, path = api.client(), f"/nodes/n1/calls/guests.list@{RELEASE}"
     settings = load_settings(rig.folder / "config", node_settings(rig, admin, api.port))
     with closing(Client(api.port, (rig.folder / "token").read_text().strip())) as node:
-        assert node.call("POST", path, {"node": "n1", "of_a_newer_release": 1}).status == 200
+        assert node.call("POST", path, {"node": "n1"}).status == 200
         assert [node.call("POST", path, body).status for body in (None, [], {}, {"node": 1})] == [400] * 4
         assert node.call("POST", path.replace("n1", "n2"), {"node": "n2"}).status == 403
-        assert node.call("POST", path + "s", {}).status == 404
+        assert node.call("POST", path.replace("list", "lists"), {}).status == 404
     assert admin.call("POST", path, {"node": "n1"}).status == 401
     with closing(NodeApiClient(settings)) as control:
         assert rig.carry_out(rig.create(placement={"node": "n1"}).operation_id, control=control) is WorkResult.DONE
@@ -295,7 +296,8 @@ def test_heartbeat_passes_busy_threads_and_rate_limit(rig: Rig) -> None:
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://api") as client:
             body = {"lease": {"uuid": leased.uuid, "number": leased.number}, "seconds": 60}
             headers = {"Authorization": f"Bearer {token}"}
-            return (await client.post("/nodes/n1/calls/operation.renew", json=body, headers=headers)).status_code
+            path = f"/nodes/n1/calls/operation.renew@{RELEASE}"
+            return (await client.post(path, json=body, headers=headers)).status_code
 
     for _ in range(TOKENS_MAX):
         failures.token_failed("127.0.0.1")

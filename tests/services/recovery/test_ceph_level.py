@@ -9,7 +9,7 @@ import pytest
 
 from fleet.config.fence_file import read_fence_file
 from fleet.ledger.networks import addresses
-from fleet.ledger.nodes import fencings, outages, recovery_obstacles, returns
+from fleet.ledger.nodes import fencings, node_registry, outages, recovery_obstacles, releases, returns
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.task_state import tasks
@@ -531,6 +531,21 @@ def test_blocked_host_that_hangs_on_is_power_cycled_and_has_failed_once(site):
 
     assert [call for call in site.bmc.calls if call != "status a"] == ["off a", "on a"]
     assert returns.failed_twice(site.db) == []
+
+
+def test_blocked_host_of_another_release_stays_blocked_and_is_fenced_although_it_calls(site):
+    turn_on_auto_return(site)
+    clock = block_silent_host(site)
+    node_registry.report_worker(site.db, "a", {"version": "0.5.0", "announces_stop": True})
+    site.dead.discard("a")  # its worker answers
+
+    for moment in (60, 600, 600, 660, 660):
+        releases.record_refusal(site.db, site.ids["a"], "a", "0.5.0 or earlier")
+        site.reconcile()
+        assert site.block().state == "blocked"
+        turns(site, clock, moment)
+
+    assert "off a" in site.bmc.calls
 
 
 def test_waiting_replica_does_not_keep_a_blocked_host_hanging(site):

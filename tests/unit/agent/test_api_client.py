@@ -155,3 +155,12 @@ def test_malformed_token_is_not_quoted(serve, tmp_path: Path) -> None:
 def test_invalid_setting_is_named(tmp_path: Path, key: str, value: str) -> None:
     with pytest.raises(ConfigError, match=key):
         check_access(settings_of(tmp_path, "https://c1", **{key: value}))
+
+
+def test_real_node_with_only_the_database_is_told_the_steps(tmp_path: Path) -> None:
+    only_database = {"NODE_TOKEN_FILE": "", "DATABASE_URL": f"sqlite:///{tmp_path}/ledger.db"}
+    with pytest.raises(ConfigError, match=r"DATABASE_URL.*`fleet node token n1 --bare`.*NODE_TOKEN_FILE"):
+        check_access(settings_of(tmp_path, "https://c1", **only_database))
+
+    check_access(settings_of(tmp_path, "", **only_database, NODE_BACKEND="simulated"))
+    check_access(settings_of(tmp_path, "https://c1", DATABASE_URL=only_database["DATABASE_URL"]))

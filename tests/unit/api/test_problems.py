@@ -51,6 +51,7 @@ OURS = {
     "constraints_broken": 409,
     "instance_protected": 409,
     "lease_lost": 409,
+    "other_release": 409,
     "method_not_allowed": 405,
     "request_timeout": 408,
     "headers_too_large": 431,

@@ -11,9 +11,10 @@ from fleet.api.dependencies import NODES_ONLY, client_address
 from fleet.api.routing import BareRoute, make_router, parse
 from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
+from fleet.services.access import node_releases
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.audit import domain_comparison, safeguard
-from fleet.services.base.calls import CALLS, NodeCall, NodeScope
+from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations.boot import missing_discs
@@ -48,8 +49,9 @@ async def run_call(request: Request) -> Response:
     scheme, token = get_authorization_scheme_param(request.headers.get("authorization"))
     if scheme.lower() != "bearer" or not token.startswith(NODE_TOKEN_PREFIX):
         raise Unauthenticated("this path needs a node's token")
-    if (call := CALLS.get(request.path_params["call_name"])) is None:
-        raise NoSuch("call")
+    # The release is a part of the path, because an API up to 0.5.0 would ignore a header and run the call.
+    call_name, _, release = request.path_params["call_name"].partition("@")
+    call = CALLS.get(call_name)
     state = request.app.state
     body = await request.body()
 
@@ -57,10 +59,14 @@ async def run_call(request: Request) -> Response:
         caller = state.node_authenticator.verify(token, client_address(request))
         if caller.node != request.path_params["name"]:
             raise Forbidden(f"this is the token of node {caller.node}; {NODES_ONLY}")
+        node_releases.admit_call(state.node_database, caller, call_name, release)
+        if call is None:
+            raise NoSuch("call")
         scope = NodeScope(state.node_database, state.context, caller.node, caller.node_id)
         return to_json(call.run(scope, **_arguments(call, body)))
 
-    return Response(await state.lane_threads.run(call.lane, run), media_type="application/json")
+    lane = Lane.NORMAL if call is None else call.lane
+    return Response(await state.lane_threads.run(lane, run), media_type="application/json")
 
 
 router.add_api_route(

@@ -14,6 +14,7 @@ from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import BINARY, FileId, RangeCount, RangeOffset, receive, streamed
 from fleet.model.data_disks import NAME_PATTERN
 from fleet.model.errors import Forbidden
+from fleet.services.access import node_releases
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
@@ -27,6 +28,7 @@ _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports us
 def node_scope(ctx: Context, caller: Caller) -> NodeScope:
     if not caller.node:  # a scope without a node would allow everything
         raise Forbidden("this path needs a node's token")
+    node_releases.require_own(caller)
     return NodeScope(ctx.database, ctx, caller.node, caller.node_id)
 
 

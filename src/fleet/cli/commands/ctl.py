@@ -514,6 +514,7 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
     from fleet.queue.connection import connect
     from fleet.queue.jobs import WakeUps
     from fleet.queue.questions import Questions
+    from fleet.services.access import node_releases
     from fleet.services.base.configuration import Configuration
     from fleet.services.base.context import ControlContext
     from fleet.services.base.wake import Wake
@@ -523,5 +524,6 @@ def _control_context(config: Path | None) -> Iterator["ControlContext"]:
         wake = Wake(WakeUps(client))
         configuration = Configuration(database, time.monotonic)
         questions = Questions(client, ANSWER_SECONDS)
-        yield ControlContext(database, configuration, questions.ask, wake, lambda: str(uuid4()))
+        ask = partial(node_releases.ask_own, database, questions.ask)
+        yield ControlContext(database, configuration, ask, wake, lambda: str(uuid4()))
         wake.flush(WAKE_SECONDS_MAX)

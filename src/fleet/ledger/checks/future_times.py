@@ -58,6 +58,7 @@ NODE_MOMENTS: Final = (
     _Moment("nodes", "name", "stopped_at"),
     _Moment("nodes", "name", "shutdown_at"),
     _Moment("nodes", "name", "heard_at"),
+    _Moment("nodes", "name", "refused_at"),
     _Moment("nodes", "name", "fence_refusal_outage_at"),
     _Moment("nodes", "name", "healthy_since"),
     _Moment("nodes", "name", "failed_at"),

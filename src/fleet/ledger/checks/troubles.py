@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Sql, each, from_row
+from fleet.ledger.nodes.releases import IS_REFUSED
 from fleet.model.maintenance import IN_MAINTENANCE
 from fleet.model.operation import AFTER_RESTART, SCHEDULED
 from fleet.model.operation_params import ResizeParams
@@ -22,7 +23,7 @@ EXAMINED_MAX: Final = 500  # recent failures, and as many instances that a failu
 # Both take the alias `n`.
 _IS_PLANNED = f"""EXISTS (SELECT 1 FROM maintenance_nodes w
     WHERE w.node = n.name AND w.state IN ({each("'#'", tuple(map(str, IN_MAINTENANCE)))}))"""
-IS_MISSING = f"n.state = 'missing' AND NOT {_IS_PLANNED}"
+IS_MISSING = f"n.state = 'missing' AND NOT {_IS_PLANNED} AND NOT {IS_REFUSED}"
 NODES = Sql(f"""
     SELECT n.name, n.state, c.sample_at, COALESCE(c.used_instances, 0) AS instances, COUNT(*) OVER () AS total
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id

@@ -2,6 +2,7 @@
 
 import hmac
 from dataclasses import asdict, dataclass
+from typing import NamedTuple
 
 from sqlalchemy import Connection
 
@@ -12,7 +13,7 @@ from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
-READ = FreshSelect(f"SELECT token_digest, id {_FROM}")
+READ = FreshSelect(f"SELECT token_digest, id, daemon_release {_FROM}")
 LOCK = Sql(f"SELECT token_digest, id, {{now}} AS now_us {_FROM} {{for_update}}")
 SET = Sql("UPDATE nodes SET token_digest = :token_hash WHERE id = :id")
 
@@ -24,10 +25,17 @@ class NodeTokenView:
     expires_at_us: int | None = None
 
 
-def verify(db: Database, name: str, token_hash: str) -> int | None:
-    """Return the node's id if this is the hash of its token."""
+class TokenOwner(NamedTuple):
+    node_id: int
+    release: str | None  # see `releases.py`
+
+
+def verify(db: Database, name: str, token_hash: str) -> TokenOwner | None:
+    """Return the node if this is the hash of its token."""
     node = READ.first(db, name=name)
-    return node["id"] if node and hmac.compare_digest(node["token_digest"] or "", token_hash) else None
+    if node is None or not hmac.compare_digest(node["token_digest"] or "", token_hash):
+        return None
+    return TokenOwner(node["id"], node["daemon_release"])
 
 
 def store(

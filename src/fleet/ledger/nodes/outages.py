@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, from_row, to_json
-from fleet.ledger.nodes import cordons, fencing_order, fencings, maintenance_nodes, samples
+from fleet.ledger.nodes import cordons, fencing_order, fencings, maintenance_nodes, releases, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import tasks
 from fleet.model.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, Outage
@@ -45,6 +45,8 @@ MISSING = Sql(f"""
         COALESCE(n.shutdown_at >= c.sample_at, 0) AS has_announced_shutdown, c.used_instances > 0 AS has_instances,
         CASE WHEN n.fence_refusal_outage_at = c.sample_at THEN n.fence_refusal END AS refusal,
         COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS}, {samples.SILENCE_METRIC},
+        {releases.IS_REFUSED} AS is_refused,
+        {releases.IS_REFUSED} AND {releases.HAS_REPLACED_GUESTS} AS is_refused_with_copies,
         EXISTS (SELECT 1 FROM operations o
             WHERE o.node_id = n.id AND o.state = 'running' AND o.lease_expires_at > {{now}}) AS holds_lease,
         (SELECT COUNT(DISTINCT {_OUTAGE}) {_ATTEMPTS} AND f.node = n.name AND f.created_at > c.sample_at)

@@ -415,14 +415,19 @@ def mark_missing(db: Database, max_age_seconds: int, *, is_fast: bool = False) -
             return None  # compat(0.3.0): its API opens any missing node with the next sample
         ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": limit_seconds}
         events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning")
-        SET_ROW_STATE.run(conn, node_id=node_id, state=NodeState.MISSING)
-        good_probes = SILENT_IN_ERROR if row["state"] == NodeState.ERROR else 0
-        SET_NODE.run(conn, node_id=node_id, state=NodeState.MISSING, good_probes=good_probes)
-        _record_state(conn, row, NodeState.MISSING, "warning", {})
+        write_missing(conn, node_id, row, {})
         return str(row["name"])
 
     names, _ = work_on_each(list(passed_limits), lambda node_id: db.unit(partial(mark, node_id=node_id)))
     return [name for name in names if name]
+
+
+def write_missing(conn: Connection, node_id: int, row: Record, detail: Record) -> None:
+    """`row` is the node's locked capacity row. `detail` goes into the event."""
+    SET_ROW_STATE.run(conn, node_id=node_id, state=NodeState.MISSING)
+    good_probes = SILENT_IN_ERROR if row["state"] == NodeState.ERROR else 0
+    SET_NODE.run(conn, node_id=node_id, state=NodeState.MISSING, good_probes=good_probes)
+    _record_state(conn, row, NodeState.MISSING, "warning", detail)
 
 
 def silence_metric(row: Record) -> int | None:

@@ -217,13 +217,13 @@ class Authenticator:
     def _verify_node(self, token: str) -> Caller | None:
         """Not cached, so that a revocation takes effect at once."""
         node = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")[0]
-        node_id = node_tokens.verify(self.database, node, hashed_token(token)) if is_name(node) else None
-        if node_id is None:
+        owner = node_tokens.verify(self.database, node, hashed_token(token)) if is_name(node) else None
+        if owner is None:
             return None
         expires_at_us = expiry_us(token)
         if expires_at_us is not None and expires_at_us <= self.clock() * 1e6:
             raise Unauthenticated(f"the token expired with the key that created it; run `fleet node token {node}`")
-        return Caller(namespace="", node=node, node_id=node_id)
+        return Caller(namespace="", node=node, node_id=owner.node_id, node_release=owner.release)
 
     def _verify_signed(self, token: str) -> Caller | None:
         claims = signed_claims(token, self.secret)

@@ -14,6 +14,7 @@ class Caller:
     key: str = ""
     node: str = ""
     node_id: int | None = None
+    node_release: str | None = None  # that of the node's previous call
     expires_at_us: int | None = None
     read_only: bool = False
 

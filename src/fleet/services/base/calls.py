@@ -1,7 +1,7 @@
 """Declaring a node call, and running it in this process.
 
-Every call must be safe to repeat. Nodes of other releases use its name and the names of its parameters, so these never
-change. A new parameter or result field needs a default; both sides ignore what they do not know.
+Every call must be safe to repeat. Only nodes of the same release make it, so its name and its parameters may change.
+The exceptions are the names that `access/node_releases.py` compares.
 """
 
 import inspect
@@ -40,7 +40,7 @@ class ControlPlane(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeScope:
-    """The ledger as one node may use it. Without a node, the caller has `DATABASE_URL` and may act for any."""
+    """The ledger as one node may use it. Without a node, the caller serves simulated nodes and may act for any."""
 
     db: "Database"
     context: "Context | None" = None  # sf-resources has none

@@ -11,6 +11,7 @@ from fleet.services.conditions import (
     of_nodes,
     of_offsite,
     of_recovery,
+    of_releases,
     of_servers,
     of_snapshots,
     of_status,
@@ -24,6 +25,7 @@ def probes(ctx: Context, devices: Mapping[str, FenceDevice]) -> list[Probe]:
     return [
         of_fencing.probe(db, devices),
         of_recovery.probe(ctx),
+        of_releases.probe(db),
         of_storage.pool_probe(db),
         of_storage.store_probe(db),
         of_snapshots.damage_probe(db),

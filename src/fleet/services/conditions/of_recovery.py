@@ -82,6 +82,8 @@ def _find(ctx: Context) -> Iterator[Condition]:
     config = ctx.configuration()
     if config.auto_evacuate:
         for outage in outages.read(ctx.database).outages:
+            if outage.is_refused:  # `of_releases.py` has its cause and its remedy
+                continue
             if outage.refusal and outage.refusal in REFUSALS and outage.is_due(config):
                 yield _refusal(outage, REFUSALS[outage.refusal], outage.seconds_overdue(config))
     for task in tasks.all_running(ctx.database, TaskKind.EVACUATE):

@@ -16,7 +16,7 @@ from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import addresses, old_copies, reliance
 from fleet.ledger.nodes import load_history, samples
-from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.control_plane import leases, pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.control_plane.reconcilers import LEASE_NAME
 from fleet.ledger.records.instance_queries import watches
@@ -124,6 +124,7 @@ class Reconciler:
     monotonic: Callable[[], float] = time.monotonic
     scheduling: tuple[PeriodicTask, ...] = ()  # further tasks of the leader
     steady_seconds: Callable[[LeaderLease], float] = lambda _lease: 0.0  # see `ServiceWatch`
+    awaits_nodes: bool = False  # after a pause (`pauses.py`); a leader finds out in its first turn
 
     def __post_init__(self) -> None:
         self._changed_after = float("-inf")
@@ -181,6 +182,10 @@ class Reconciler:
     def mark_missing(self) -> list[str]:
         config = self.config()
         self._missing.seconds = config.pace.check_seconds
+        if self.awaits_nodes:
+            self.awaits_nodes = pauses.awaits_nodes(self.database)
+        if self.awaits_nodes:
+            return []
         lease = self.leadership.lease
         # A failover silences all nodes for about as long as the fast pace allows.
         could_be_heard = lease is not None and self.steady_seconds(lease) >= FAST.fence_after_seconds

@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.nodes import abilities, blocks, drains, node_registry, returns, samples
+from fleet.ledger.nodes import abilities, blocks, drains, node_registry, releases, returns, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import LastResortCharge, Plan, ReserveCharge
 from fleet.ledger.records import instances
@@ -88,6 +88,8 @@ def preview(
     sign = _fresh_sample(ctx, node)
     if sign is None and ask_worker and worker_answers(ctx, node):
         sign = "its worker answers"
+    if sign is None and ask_worker and releases.last_sign_of_life_us(ctx.database, name):
+        sign = f"it has called the API within {releases.CALLING_SECONDS} s, but with another release"
     if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
     details = EvacuationDetails(rebuild=rebuild, restore=restore, blocked_only=blocked_only)
@@ -215,7 +217,8 @@ def _has_worker_returned(ctx: Context, task: Task, node: NodeView, *, has_detach
     # An earlier step may have crashed before its question. A dead node delays the answer, so not every step asks.
     if params.was_silent and not has_detached:
         return False
-    if worker_answers(ctx, node):
+    refused_at_us = releases.last_sign_of_life_us(ctx.database, node.name) or 0
+    if refused_at_us > (task.created_at or 0) or worker_answers(ctx, node):
         return True
     steps.save(ctx, task, params=replace(params, was_silent=True))
     return False

@@ -40,6 +40,7 @@ class Subject(StrEnum):
     REPORTED_EVACUATIONS = "reported_evacuations"  # whose results the operator was sent
     STAMP = "stamp"  # see `backup/loading.py`
     LOST_WRITES = "lost_writes"  # see `services/audit/lost_writes.py`
+    PAUSE = "pause"  # stored when one has ended; see `pauses.py`
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

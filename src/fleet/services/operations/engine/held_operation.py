@@ -16,6 +16,7 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
 from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records.control_plane import pauses
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
@@ -368,6 +369,6 @@ def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     # compat(0.1.0): its API writes the cancel of a migration only to the step.
     if operation.cancel_requested_at is not None or operation.step == MigrationStep.CANCEL:
         return Interruption(OperationState.CANCELLED, cancel_reason(operation.kind, operation.step))
-    if operation.is_overdue:
+    if operation.is_overdue and not pauses.is_open(scope.db):
         return Interruption(OperationState.FAILED, OVERDUE)
     return None

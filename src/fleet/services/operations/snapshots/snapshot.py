@@ -178,7 +178,7 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
     )
 
 
-# The reports of the node. They use the store, so they run in the API even for a worker that has `DATABASE_URL`.
+# The reports of the node. They use the store.
 
 
 @dataclass(frozen=True, slots=True)
