@@ -114,8 +114,8 @@ class Store:
             raise ApiUnavailable("the transfer failed")
         return result
 
-    def download(self, leased, part):
-        yield from self._reach("store.download").download(leased, part)
+    def download_variables(self, leased):
+        yield from self._reach("store.download").download_variables(leased)
 
     def read_range(self, leased, disk_name, file_id, span):
         return self._reach("store.download").read_range(leased, disk_name, file_id, span)

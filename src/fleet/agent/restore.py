@@ -32,10 +32,8 @@ def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkRe
         has_domain = safeguard.require_current(attempt)
         spec = job.definition.require()
         safeguard.require_sole_user(attempt, spec.pools, has_domain=has_domain)
-        if attempt.leased.only_disks is not None and not job.is_partial:
-            raise refused("a control host cannot restore single disks; upgrade all control hosts")
         cancelled = never if is_in_doubt else attempt.cancelled
-        with disk_source(attempt, job.definition, partial(_mark_replacing, attempt), cancelled) as source:
+        with disk_source(attempt, job.definition, partial(_mark_replacing, attempt)) as source:
             if not is_in_doubt:
                 _require_added_disks_absent(attempt, source)
             attempt.fault("worker_before_hypervisor_replace_disk")
@@ -81,7 +79,7 @@ def install_for_create(
     if definition.snapshot is None:
         return
     attempt.worker.free_slot()
-    with disk_source(attempt, definition, before_swap or attempt.renew_lease, attempt.cancelled) as source:
+    with disk_source(attempt, definition, before_swap or attempt.renew_lease) as source:
         attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
     attempt.fault("worker_after_hypervisor_install_disk")
     attempt.take_slot()

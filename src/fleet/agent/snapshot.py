@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from fleet.agent import snapshot_whole_files
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_pieces import ParentSums, PieceSender
 from fleet.agent.snapshot_progress import CopyProgress
@@ -31,14 +30,12 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if attempt.leased.attempts > 1:
         with logged_errors(_log, "snapshot.copy_left", instance_id=attempt.instance_uuid, node=attempt.leased.node):
             attempt.driver.discard_copy(attempt.instance_uuid)
-    job = attempt.call(snapshot.begin, can_stream=True)
+    job = attempt.call(snapshot.begin)
     if isinstance(job, WorkResult):
         return job
     try:
         attempt.fault("worker_before_hypervisor_snapshot")
         attempt.worker.free_slot()
-        if job is None or not job.is_streamed:
-            return snapshot_whole_files.take(attempt, job)
         return _take(attempt, job)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:

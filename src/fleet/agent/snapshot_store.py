@@ -1,6 +1,6 @@
 """How a worker reaches the files of disk snapshots. Errors are those of a driver, so handlers treat both alike."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Protocol
@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 
 from fleet.agent.api_client import NodeApiClient, is_http_url
 from fleet.config import Settings
+from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
 from fleet.model.errors import ApiUnavailable, Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
 from fleet.model.operation import LeasedOperation
@@ -16,7 +17,7 @@ from fleet.services.disk_snapshots.pieces import Sent
 from fleet.services.operations.engine.held_operation import Lease
 from fleet.services.operations.snapshots import snapshot_pieces
 from fleet.services.operations.snapshots.snapshot_pieces import PartUpload
-from fleet.services.operations.snapshots.snapshot_transfers import LeasedUpload, open_download, read_range
+from fleet.services.operations.snapshots.snapshot_transfers import open_variables, read_range
 
 
 class StoreAccess(Protocol):
@@ -24,16 +25,13 @@ class StoreAccess(Protocol):
     def control(self) -> ControlPlane:
         """Runs node calls in a process that has the store."""
 
-    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
-        """compat(0.4.0): its API takes only whole files."""
-
     def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
         """Raises the errors of a node call, so that the caller can repeat it after an outage."""
 
     def read_back(self, upload: PartUpload, sent: Sent, report: Callable[[int], None]) -> str:
         """Return the stored file's SHA-256. `report` gets the bytes read so far. Errors are as for `write_piece`."""
 
-    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]: ...
+    def download_variables(self, leased: LeasedOperation) -> Iterator[bytes]: ...
 
     def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:
         """Read from one of the `DiskFiles`. Its errors still need `transfer_errors`, so that a caller can repeat it."""
@@ -54,10 +52,6 @@ def transfer_errors() -> Iterator[None]:
 class StoreOverApi:
     control: NodeApiClient
 
-    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
-        with transfer_errors(), self.control.transfer("PUT", _path(leased, part), pieces, size_bytes):
-            pass
-
     def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
         with self.control.transfer("PUT", _upload_path(upload, "pieces", offset=offset), [piece], len(piece)):
             pass
@@ -70,8 +64,8 @@ class StoreOverApi:
                 return str(line["sha256"])
         raise ApiUnavailable("the API has ended a read-back early")
 
-    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
-        with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
+    def download_variables(self, leased: LeasedOperation) -> Iterator[bytes]:
+        with transfer_errors(), self.control.transfer("GET", _path(leased, VARIABLES)) as pieces:
             yield from pieces
 
     def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:
@@ -94,12 +88,6 @@ class StoreOnThisHost:
 
     control: NodeScope
 
-    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
-        with transfer_errors(), closing(LeasedUpload(self.control, Lease(leased.uuid, leased.number), part)) as upload:
-            for piece in pieces:
-                upload.write(piece)
-            upload.finish()
-
     def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
         snapshot_pieces.write_piece(self.control, upload, offset, piece)
 
@@ -108,8 +96,8 @@ class StoreOnThisHost:
             report(step.read_bytes)
         return step.sha256
 
-    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
-        with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:
+    def download_variables(self, leased: LeasedOperation) -> Iterator[bytes]:
+        with transfer_errors(), closing(open_variables(self.control, Lease(leased.uuid, leased.number))) as file:
             yield from file
 
     def read_range(self, leased: LeasedOperation, disk_name: str, file_id: str, span: range) -> bytes:

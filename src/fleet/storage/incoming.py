@@ -1,17 +1,13 @@
-"""Receiving a whole file of a snapshot on a node, such as its UEFI variables."""
+"""Receiving the UEFI variables of a snapshot on a node."""
 
 import hashlib
 import os
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from fleet.model.driver_errors import file_errors, raise_if_cancelled, unfit_request
-from fleet.model.progress import Cancelled, Progress, ProgressReport
-
-REPORT_SECONDS: Final = 0.5
+from fleet.model.progress import Cancelled
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,20 +17,16 @@ class IncomingFile:
     chunks: Callable[[], Iterable[bytes]]  # called at most once; its errors pass through the driver
 
 
-def receive_file(source: IncomingFile, path: Path, progress: Progress, cancelled: Cancelled) -> None:
+def receive_file(source: IncomingFile, path: Path, cancelled: Cancelled) -> None:
     """Write `path` durably, and refuse it unless it has the size and the SHA-256 of `source`."""
     problem = "the snapshot cannot be written"
     digest = hashlib.sha256()
     received = 0
-    next_report = 0.0
     with file_errors(problem):
         file = path.open("wb")
     with file:
         for chunk in source.chunks():  # an OSError of the network is not one of the disk
-            if time.monotonic() >= next_report:
-                progress(ProgressReport.of_bytes("downloading the snapshot", received, source.size_bytes))
-                raise_if_cancelled(cancelled)
-                next_report = time.monotonic() + REPORT_SECONDS
+            raise_if_cancelled(cancelled)
             received += len(chunk)
             if received > source.size_bytes:
                 raise unfit_request(f"the snapshot is damaged: it has more than its {source.size_bytes} bytes")

@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from typing import Final
 
 from fleet.disk_stream.chain import Block, StoredDisk
 from fleet.disk_stream.stored_file import DamagedDisk, FileCursor, HashingReader, StoredFile
@@ -15,7 +16,8 @@ from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.model.units import GIB
 from fleet.storage.formats.image_file import BadImage, read_facts
 from fleet.storage.formats.qcow2 import with_tables
-from fleet.storage.incoming import REPORT_SECONDS
+
+REPORT_SECONDS: Final = 0.5
 
 
 class SnapshotDamaged(HypervisorError):

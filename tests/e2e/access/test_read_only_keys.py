@@ -27,7 +27,7 @@ ENCODED = b64encode(USER_DATA.encode()).decode()
 ABSENT = "00000000-0000-4000-8000-000000000000"
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 # These two patterns say what is expected without looking at the marks of the routes.
-WITHHELD = re.compile(r"/console|/screenshot|/definition|/snapshots/.*/(disk|files)|/images/files/|/snapshot/{part}")
+WITHHELD = re.compile(r"/console|/screenshot|/definition|/snapshots/.*/(disk|files)|/images/files/|/snapshot/variables")
 ONLY_COMPUTES = re.compile(r"POST (/sf)?/auth|POST /placements/explain|POST /admin/ledger/verify")
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=64"}
 DRY_RUNS = [

@@ -4,11 +4,8 @@ import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.model.units import GIB
-from tests.benchmarks.peer import PEER
 from tests.libvirt_node import LibvirtNode, libvirt_node
-from tests.provision import cannot_run
-from tests.support.guests.data_guest import IMAGE, DataGuest, data_blocks, register_image, write_raw
-from tests.support.programs.releases import Release, installed
+from tests.support.guests.data_guest import IMAGE, data_blocks, register_image, write_raw
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
@@ -54,19 +51,3 @@ def test_chain_continues_from_a_running_clone_in_ceph_to_a_stopped_guest_in_a_fo
         instances.stop("db", force=True).wait()
         assert take("third") == 4
         node.finish(instances.delete("db").raw)
-
-
-@pytest.mark.parametrize("old", ["api", "worker"])
-def test_daemon_of_the_previous_release_gets_a_full_copy(host_packages, tmp_path, old):
-    folder = installed(PEER)
-    if folder is None:
-        cannot_run(f"the wheel of {PEER} needs the git history")
-    command = {old: Release(PEER, folder).daemon(old)}
-    with libvirt_node(host_packages, stored_settings=INCREMENTS, **command) as node:
-        register_image(node)
-        guest = DataGuest(node, "db", 1, data_blocks(20))
-        guest.snapshot("first")
-
-        write_raw(tmp_path / "expected.raw", GIB, data_blocks(20))
-        assert {path.name for path in guest.folder_of("first").iterdir()} == {"disk.qcow2", "manifest.json"}
-        assert_holds(node, "first", tmp_path / "expected.raw")

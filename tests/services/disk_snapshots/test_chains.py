@@ -9,7 +9,7 @@ from fleet.model.units import GIB
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, UpdateDisk
-from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
 from tests.support.rigs.chains import (
     DATA,
@@ -99,27 +99,6 @@ def test_trouble_in_a_chain_means_a_full_copy_of_that_disk(site: Outage, guest: 
     guest.delete(base, parent)
     require_exact_store(site)
     guest.restore(new)
-
-
-def test_older_control_host_stops_increments_and_the_deletion_of_parents(site: Outage, guest: Guest) -> None:
-    base = guest.take()
-    guest.take()
-    marker = rows(site.db, "SELECT marker FROM snapshot_hosts")[0]["marker"][::-1]
-    (store_of(site).folder / "hosts" / marker).touch()
-    execute(
-        site.db,
-        f"INSERT INTO snapshot_hosts (marker, host, seen_at) SELECT '{marker}', 'old', seen_at FROM snapshot_hosts",
-    )
-
-    full = guest.take()
-    assert parents(full) == {"root": ""}
-    with pytest.raises(Conflict, match="control host old is too old"):
-        guest.delete(base)
-    with pytest.raises(Exception, match="CONSTRAINT"):  # what that host would do
-        execute(site.db, f"UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = '{base.uuid}'")
-
-    execute(site.db, "UPDATE snapshot_hosts SET seen_at = 0 WHERE host = 'old'")
-    assert parents(guest.take()) == {"root": full.uuid}
 
 
 def test_limit_with_room_for_one_chain_lets_the_chains_follow_each_other(

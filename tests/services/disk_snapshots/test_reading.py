@@ -3,7 +3,6 @@
 import os
 import subprocess
 from dataclasses import replace
-from decimal import Decimal
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -19,7 +18,6 @@ from fleet.services.access.authentication import Caller
 from fleet.services.disk_snapshots import catalogue, reading, verification
 from fleet.services.inventory import nodes
 from fleet.services.operations.disks.disk_requests import UpdateDisk
-from fleet.services.operations.snapshots import restore
 from fleet.services.operations.snapshots.restore import restore_instance
 from tests.hypervisor.conftest import host_packages, qemu_img
 from tests.manual import pages
@@ -89,19 +87,12 @@ def test_damage_in_a_parent_changes_nothing_and_is_reported(site: Outage, increm
     assert suspected == ["increment"]
 
 
-def test_older_worker_and_client_get_no_increment(site: Outage, increment: DiskSnapshot) -> None:
-    leased = operations.lease(site.db, restoring(site, increment), "w", 60)
-    as_node = client_for(
-        site.context, lambda: Caller(namespace="", node="n1", node_id=nodes.get(site.db, "n1").node_id)
-    )
+def test_download_of_a_whole_disk_refuses_an_increment(site: Outage, increment: DiskSnapshot) -> None:
     as_admin = client_for(site.context)
 
-    for answer in (
-        as_node.get(f"/nodes/n1/operations/{leased.uuid}/snapshot/disk?lease={leased.number}"),
-        as_admin.get("/snapshots/increment/disk"),
-    ):
-        assert (answer.status_code, answer.json()["state"]) == (409, "increment")
-        assert "upgrade the" in answer.json()["detail"]
+    answer = as_admin.get("/snapshots/increment/disk")
+
+    assert (answer.status_code, answer.json()["state"]) == (409, "increment")
     assert as_admin.get("/snapshots/full/disk").status_code == 200
 
 
@@ -136,24 +127,6 @@ def test_evacuation_joins_the_chain(site: Outage, increment: DiskSnapshot) -> No
 
     assert site.instance(increment.instance_uuid).node != "n1"
     assert start_of(site, increment.instance_uuid) == NEWEST
-
-
-def test_new_worker_restores_through_an_older_api(site: Outage, increment: DiskSnapshot, monkeypatch) -> None:
-    """It downloads the whole file, to this machine's real file system, which may lack the default reservation."""
-    definition_from = restore.definition_from
-    monkeypatch.setattr(restore, "definition_from", lambda *a, **k: replace(definition_from(*a, **k), disk_files={}))
-    monkeypatch.delattr(reading, "read_range")
-
-    def restore_with(reservation_gb: int) -> str:
-        settings = replace(site.context.settings, node_disk_reservation_gb=Decimal(reservation_gb))
-        operation_id = restoring(site, increment, "full")
-        site.carry_out(operation_id, settings=settings)
-        return site.operation(operation_id).error or ""
-
-    assert "the download of the snapshot" in restore_with(reservation_gb=10**7)
-    assert restore_with(reservation_gb=0) == ""
-
-    assert start_of(site, increment.instance_uuid) == b"a" * len(NEWEST)
 
 
 def test_page_gets_a_grown_disk_with_zeroed_blocks_out_of_the_store(site: Outage, qemu_img, tmp_path: Path) -> None:

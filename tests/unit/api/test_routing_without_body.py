@@ -12,7 +12,6 @@ UUID = "00000000-0000-4000-8000-000000000000"
 RAW_BODIES = {
     ("PUT", "/images/copies/{sha256}"),
     ("PUT", "/images/files/{sha256}"),
-    ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}"),
     ("PUT", "/nodes/{name}/operations/{uuid}/snapshot/{part}/pieces"),
     ("PUT", "/snapshot-imports/{uuid}/disks/{disk}"),
     ("PUT", "/snapshot-imports/{uuid}/variables"),

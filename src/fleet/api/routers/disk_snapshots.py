@@ -36,7 +36,7 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import ROOT
-from fleet.model.errors import NoSuch
+from fleet.model.errors import Conflict, NoSuch
 from fleet.model.image import Firmware
 from fleet.model.request import Name
 from fleet.services.access import namespaces
@@ -344,7 +344,9 @@ async def export_snapshot(
     found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
     content = catalogue.content_of(found, disk)
-    reading.require_whole_files(found, [disk], "upgrade the client, and use `fleet snapshot export`")
+    if found.is_increment(disk):
+        problem = f"snapshot {found.name} holds only the changes since an earlier one"
+        raise Conflict(f"{problem}, and this download cannot join them; use `fleet snapshot export`", state="increment")
     store = DiskSnapshotStore(ctx.settings)
     file = await run_sync(reading.open_whole, ctx.database, store, found, disk, limiter=_exports)
     response = streamed(Download(file, content.size_bytes), _exports)

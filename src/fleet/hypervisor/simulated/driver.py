@@ -155,7 +155,7 @@ class SimulatedHypervisor(Hypervisor):
             temporary.parent.mkdir(exist_ok=True)
         try:
             if source.variables is not None:
-                receive_file(source.variables, temporary, no_progress, cancelled)
+                receive_file(source.variables, temporary, cancelled)
             drafts = {}
             for disk in disks:
                 draft = SimulatedDisk(temporary.with_name(f"{disk.name}.draft"), disk.size_gb * GIB)

@@ -475,7 +475,6 @@ table(
     column("host", String(255)),
     column("seen_at", Moment),
     column("free_bytes", BigInteger, null=True, since=18),  # beyond that host's reservation
-    column("knows_chains_at", Moment, null=True, since=34),  # equals `seen_at`, unless an earlier release wrote that
     since=15,
 )
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances, short_ids
-from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_holds, snapshot_hosts
+from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import DEFAULT_POOL
@@ -146,11 +146,6 @@ def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
 
 def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
     db = ctx.database
-    # compat(0.4.0): if it deletes a snapshot that is being hidden at the same moment, it removes the files.
-    older_hosts = snapshot_hosts.without_chains(db, sharing.SILENT_SECONDS_MAX)
-    if older_hosts and snapshot_holds.is_held(db, snapshot.uuid):
-        problem = f"others need the files of snapshot {snapshot.name}, and control host {older_hosts[0]} is too old"
-        raise Conflict(f"{problem} to keep them; upgrade it first", state="older_control_host")
     disk_snapshots.delete(db, snapshot, reason=reason, by=by)
     with logged_errors(_log, "snapshot.files_left", snapshot=snapshot.uuid):  # then `tidy` frees the space
         state = disk_snapshots.states(db, [snapshot.uuid]).get(snapshot.uuid)

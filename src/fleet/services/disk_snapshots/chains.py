@@ -3,14 +3,14 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks, snapshot_holds, snapshot_hosts
+from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks, snapshot_holds
 from fleet.model import snapshot_chains
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Link, sums_part
 from fleet.model.errors import Conflict
 from fleet.model.snapshot_chains import Stored, StoredFile
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import verification
-from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX, unless_hanging
+from fleet.services.disk_snapshots.sharing import unless_hanging
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 
 
@@ -21,7 +21,7 @@ def choose_parents(ctx: Context, store: DiskSnapshotStore, snapshot: DiskSnapsho
     """
     db = ctx.database
     links = {disk.name: Link() for disk in snapshot.disks}
-    if not ctx.configuration().incremental_snapshots or snapshot_hosts.without_chains(db, SILENT_SECONDS_MAX):
+    if not ctx.configuration().incremental_snapshots:
         return links
     stored = disk_snapshots.stored_of(db, snapshot.instance_uuid)
     for name in links:

@@ -44,14 +44,15 @@ class _Limit:
 def require_maximum(ctx: Context, new: DiskSnapshot) -> None:
     """Raise Conflict if the namespace has reached `SNAPSHOT_GB_MAX`. This does not touch the store."""
     if (limit := _maximum(ctx)) is not None:
-        _left_under(ctx, limit, new, 0)
+        _require_under(ctx, limit, new, 0)
 
 
-def require_room(ctx: Context, store: DiskSnapshotStore, new: DiskSnapshot, needed_bytes: int = 0) -> int:
-    """Return how many bytes the snapshot may have now. Raise Conflict if that is none, or fewer than it needs."""
+def require_room(ctx: Context, store: DiskSnapshotStore, new: DiskSnapshot, needed_bytes: int = 0) -> None:
+    """Raise Conflict if the snapshot may have no bytes now, or fewer than it needs."""
     free_bytes = store.require_space(needed_bytes)
     limit = _lowest_limit(ctx, new.namespace, free_bytes)
-    return free_bytes if limit is None else min(free_bytes, _left_under(ctx, limit, new, needed_bytes))
+    if limit is not None:
+        _require_under(ctx, limit, new, needed_bytes)
 
 
 def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot, written_bytes: int = 0) -> None:
@@ -63,12 +64,11 @@ def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot, written
         raise limit.refusal(sized.namespace, used_bytes, sized.stored_bytes)
 
 
-def _left_under(ctx: Context, limit: _Limit, new: DiskSnapshot, needed_bytes: int) -> int:
+def _require_under(ctx: Context, limit: _Limit, new: DiskSnapshot, needed_bytes: int) -> None:
     used_bytes = snapshot_usage.bytes_beside(ctx.database, new)
     left_bytes = limit.size_bytes - used_bytes
     if left_bytes < max(1, needed_bytes):
         raise limit.refusal(new.namespace, used_bytes, needed_bytes)
-    return left_bytes
 
 
 def _lowest_limit(ctx: Context, namespace: str, free_bytes: int) -> _Limit | None:

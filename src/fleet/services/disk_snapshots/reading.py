@@ -57,19 +57,7 @@ def _find_file(db: Database, snapshot: DiskSnapshot, disk_name: str, file_id: st
     raise Conflict(f"disk {disk_name} of snapshot {snapshot.name} has no file {file_id}")
 
 
-def has_increment(snapshot: DiskSnapshot, disk_names: Collection[str] | None) -> bool:
-    """None chooses all disks."""
-    return any(snapshot.is_increment(disk.name) for disk in snapshot.chosen(disk_names))
-
-
 def restores_tpm(db: Database, uuid: str | None, disk_names: Collection[str] | None = None) -> bool:
     """Whether these disks bring the state of a TPM, so that their node needs `Feature.TPM`. None chooses all disks."""
     has_root = disk_names is None or ROOT in disk_names
     return uuid is not None and has_root and saved_guests.had_tpm(db, uuid)
-
-
-def require_whole_files(snapshot: DiskSnapshot, disk_names: Collection[str] | None, remedy: str) -> None:
-    """compat(0.4.0): its workers and clients would take an increment for the whole disk."""
-    if has_increment(snapshot, disk_names):
-        problem = f"snapshot {snapshot.name} holds only the changes since an earlier one"
-        raise Conflict(f"{problem}, and this download cannot join them; {remedy}", state="increment")

@@ -264,7 +264,7 @@ class Upload:
         self._uuid = uuid
         self._part = part
         self._size_bytes = reserved.size_bytes
-        self._sha256 = reserved.sha256  # empty: the sender names it afterwards
+        self._sha256 = reserved.sha256
         self._written_bytes = 0
         self._synced_bytes = 0
         self._digest = hashlib.sha256()
@@ -288,7 +288,7 @@ class Upload:
             raise Conflict(f"the upload ended after {self._written_bytes} of {self._size_bytes} bytes")
         self._sync()
         sha256 = self._digest.hexdigest()
-        if self._sha256 not in {"", sha256}:
+        if sha256 != self._sha256:
             raise Conflict(f"the upload has the SHA-256 {sha256}, not {self._sha256}; send it again", state="damaged")
         self._path.rename(self._store.upload_path(self._uuid, self._part, sha256))
         return Content(self._size_bytes, sha256)

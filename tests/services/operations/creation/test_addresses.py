@@ -148,7 +148,7 @@ def test_upgrade_warns_of_duplicates_and_succeeds(db, ctx, monkeypatch, capsys):
     for made in (created(ctx, name="web"), created(ctx, name="db")):
         report(ctx, made.uuid, OLD_REPORT)
     monkeypatch.setattr(interfaces, "_digest", lambda _uuid, _index: bytes(32))
-    monkeypatch.setattr(ctl, "open_database", lambda _config: nullcontext(db))
+    monkeypatch.setattr(ctl, "open_database", lambda _config, **_: nullcontext(db))
 
     assert app.run(["ctl", "migrate-db"]) == 0
 

@@ -4,12 +4,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.model.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
 from fleet.services.operations.engine.cancel import cancel
-from fleet.services.operations.node import guests
 from tests.servers import wait_until
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.operation_steps import domain_of, idle, power, running
@@ -79,10 +77,3 @@ def test_guest_whose_power_was_cut_starts_even_after_the_deadline(rig, uuid):
     execute(rig.db, "UPDATE operations SET deadline_at = 1, next_attempt_at = 1 WHERE uuid = :uuid", uuid=reboot)
     assert rig.carry_out(reboot) is WorkResult.DONE
     assert domain_of(rig, uuid).state is DomainState.RUNNING
-
-
-def test_older_worker_is_refused(rig, uuid):
-    rig.as_node("n1").call(guests.report_worker, "n1", Abilities(version="1"))
-    with pytest.raises(Conflict, match="hard_reboot"):
-        power(rig, uuid, "reboot", force=True)
-    assert power(rig, uuid, "reboot")

@@ -4,18 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import events
 from fleet.model.domain import DomainState
-from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation import fork
-from fleet.services.operations.node import guests
 from fleet.services.operations.power.power import change_power
-from fleet.services.tasks import maintenance
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.operation_steps import domain_of, power, running
 from tests.support.rigs.rig import Rig
@@ -100,15 +96,3 @@ def test_fork_inherits_it_and_its_deadline_grows_behind_a_stop(rig):
     alone = deadline_of_fork()
     power(rig, uuid, "stop")
     assert deadline_of_fork() == alone + 900
-
-
-def test_older_worker_gets_only_the_default(rig):
-    uuid = running(rig, "n1")
-    rig.as_node("n1").call(guests.report_worker, "n1", Abilities(version="1"))
-    with pytest.raises(Conflict, match="shutdown_timeout"):
-        stop(rig, uuid, 90)
-    with pytest.raises(Conflict, match="shutdown_timeout"):
-        update_instance(rig.context, uuid, None, InstanceUpdate(shutdown_seconds=90))
-    with pytest.raises(Conflict, match=r"n1 lack .*shutdown_timeout"):
-        maintenance.start(rig.context, stop_unmovable=True, shutdown_seconds=90)
-    assert stop(rig, uuid, None)

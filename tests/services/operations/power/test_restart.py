@@ -5,14 +5,12 @@ from dataclasses import replace
 import pytest
 
 from fleet.agent.reporter import Reporter
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.errors import ApiUnavailable, Conflict
 from fleet.model.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.deletion.delete import delete_instance
-from fleet.services.operations.node import guests
 from fleet.services.operations.power import restart
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.attempts import worker_of
@@ -135,13 +133,6 @@ def test_guest_without_policy_goes_on_while_the_api_is_down(rig, uuid):
     Reporter(replace(worker_of(rig.context, rig.drivers), control=Down(), node="n1")).step()
 
     assert [domain_of(rig, guest).state for guest in (plain, uuid)] == [DomainState.RUNNING, DomainState.CRASHED]
-
-
-def test_older_worker_gets_no_policy(rig):
-    uuid = running(rig, "n1")
-    rig.as_node("n1").call(guests.report_worker, "n1", Abilities(version="1"))
-    with pytest.raises(Conflict, match="restart"):
-        update(rig.context, uuid, restart="on-failure")
 
 
 def test_crash_just_before_a_disk_resize_is_followed_by_a_restart(rig, uuid):

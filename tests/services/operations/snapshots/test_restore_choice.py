@@ -9,7 +9,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import Disk
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, Forbidden
 from fleet.services.audit import adopt
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots import catalogue, history
@@ -19,7 +19,7 @@ from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, U
 from fleet.services.operations.engine.guest_facts import has_own_disk
 from fleet.services.operations.engine.held_operation import Lease
 from fleet.services.operations.snapshots.restore import restore_instance
-from fleet.services.operations.snapshots.snapshot_transfers import open_download
+from fleet.services.operations.snapshots.snapshot_transfers import open_variables
 from tests.support.api.api_client import client_for
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
@@ -161,6 +161,6 @@ def test_restore_of_one_disk_never_becomes_a_wider_one(site: Outage, uuid: str) 
     ]
     assert [answer.status_code for answer in answers] == [400, 404, 202, 202, 409, 409]
 
-    leased = operations.lease(site.db, answers[2].json()["operation_id"], "worker of 0.3.0", 60)
-    with pytest.raises(Conflict, match="upgrade"):
-        open_download(NodeScope(site.db, site.context), Lease(leased.uuid, leased.number), "disk-root")
+    leased = operations.lease(site.db, answers[2].json()["operation_id"], "w", 60)
+    with pytest.raises(Forbidden, match="does not restore a disk root"):
+        open_variables(NodeScope(site.db, site.context), Lease(leased.uuid, leased.number))

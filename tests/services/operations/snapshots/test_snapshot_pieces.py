@@ -1,7 +1,9 @@
 """Streamed snapshots: increments, damaged parents, outages, limits, and what a node's token may send."""
 
+import hashlib
 import random
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 
 import pytest
@@ -19,11 +21,13 @@ from fleet.model.units import GIB, MIB
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.pieces import PIECE_BYTES_MAX
+from fleet.services.disk_snapshots.store import Upload
 from fleet.services.inventory import nodes
 from fleet.services.operations.snapshots import snapshot, snapshot_pieces
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.operations.snapshots.snapshot import take_snapshot
 from tests.support.api.api_client import client_for
+from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import listed, set_limit, start_scheduled, stop, store_of, taken
 from tests.support.rigs.sites import Outage
@@ -139,6 +143,23 @@ def test_copy_outlives_an_outage_and_the_lost_answer_to_each_transfer(site: Outa
     assert content_after_restore(site, uuid, *listed(site)) == DATA
 
 
+def test_upload_of_whole_files_from_before_an_upgrade_begins_anew(site: Outage, uuid: str) -> None:
+    """0.4.0 has reserved the size of each file, and the upgrade has stopped its worker after the upload."""
+    requested = take_snapshot(site.context, uuid, None, None)
+    operations.lease(site.db, requested.operation_id, "worker of 0.4.0", 60)
+    execute(site.db, "UPDATE disk_snapshots SET size_bytes = 3, variables_size_bytes = 5, taken_at = 1")
+    content = Content(3, hashlib.sha256(b"old").hexdigest())
+    with closing(Upload(store_of(site), requested.uuid, "disk", content)) as upload:
+        upload.write(b"old")
+        upload.finish()
+    execute(site.db, "UPDATE operations SET lease_expires_at = 1")
+
+    assert site.carry_out(requested.operation_id) == "done"
+
+    assert store_of(site).incoming_uuids() == set()
+    assert content_after_restore(site, uuid, *listed(site)) == DATA
+
+
 def test_long_outage_ends_the_attempt_and_the_next_begins_anew(site: Outage, uuid: str) -> None:
     def write_piece(store, upload, offset, piece):
         if offset > MIB:
@@ -210,7 +231,7 @@ def test_node_sends_only_the_parts_of_its_own_snapshot(site: Outage, uuid: str) 
         return client_for(site.context, lambda: caller).request(method, url, content=content)
 
     assert "expects no pieces" in send("PUT", "disk/pieces?offset=0", b"x").text
-    node.call(snapshot.begin, leased, can_stream=True)
+    node.call(snapshot.begin, leased)
     assert send("PUT", "disk/pieces?offset=0", b"x", "n2").json()["code"] == "lease_lost"
     assert "expects no pieces" in send("PUT", "disk-other/pieces?offset=0", b"x").text
     assert "is larger" in send("PUT", "disk/pieces?offset=0", bytes(PIECE_BYTES_MAX + 1)).text

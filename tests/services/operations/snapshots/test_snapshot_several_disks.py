@@ -5,22 +5,17 @@ from dataclasses import asdict
 import pytest
 
 from fleet.hypervisor.simulated.state import read_state
-from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import snapshot_usage
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.storage_pools import PoolSample
-from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, UpdateDisk
 from fleet.services.operations.engine.cancel import cancel
-from fleet.services.operations.engine.held_operation import Lease
 from fleet.services.operations.moves.migration_requests import migrate_instance
-from fleet.services.operations.snapshots import snapshot
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.operations.snapshots.snapshot import take_snapshot
-from fleet.services.operations.snapshots.snapshot_transfers import open_download
 from tests.support.api.api_client import client_for
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
@@ -73,15 +68,6 @@ def test_snapshot_of_only_the_root_disk_keeps_the_first_format(site: Outage) -> 
     (uuid,) = site.fill(1, data_disks=[asdict(CACHE)])
     only_root = taken(site, uuid)
     assert (list(only_root.contents), store_of(site).manifest(only_root.uuid).format) == (["disk", "disk.sums"], 1)
-
-
-def test_earlier_release_cannot_take_or_install_only_the_root_disk(site: Outage, uuid: str) -> None:
-    taking = operations.lease(site.db, take_snapshot(site.context, uuid, None, None).operation_id, "w", 60)
-    with pytest.raises(Conflict, match="instead of root, data, logs"):
-        site.as_node("n1").call(snapshot.reserve, taking, 1000, 0)
-    restoring = operations.lease(site.db, restore_instance(site.context, uuid, None, "first").operation_id, "w", 60)
-    with pytest.raises(Conflict, match="upgrade"):
-        open_download(NodeScope(site.db, site.context), Lease(restoring.uuid, restoring.number), "disk")
 
 
 def test_create_changes_only_the_options_that_it_names(site: Outage, uuid: str) -> None:

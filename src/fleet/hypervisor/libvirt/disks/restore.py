@@ -43,7 +43,7 @@ from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
+from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.firmware_state import FirmwareState, has_header
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import TPM_STATE, VARIABLES
@@ -163,7 +163,7 @@ class DiskInstall:
         folder = self._transit.folder(self._root_volumes.pool)
         if self.source.variables is not None:
             packed = self._secret_file()
-            receive_file(self.source.variables, packed, no_progress, cancelled)
+            receive_file(self.source.variables, packed, cancelled)
             with file_errors("the snapshot cannot be read"):
                 state = unpack_state(packed.read_bytes())
             if state.variables is not None:

@@ -1,8 +1,9 @@
-"""Keep only the features that describe a host."""
+"""Keep only the features that describe a host, and drop what else told the release of a daemon."""
 
 from typing import Any
 
 from alembic import op
+from sqlalchemy import inspect
 
 from fleet.ledger.migrations.rewriting import Row, rewrite
 
@@ -37,6 +38,8 @@ def upgrade() -> None:
     # The reconciler computes these again. Until then, their readers do without them.
     for name, newest_key in (("node_troubles", "undeletable"), ("broken_constraints", "by_namespace")):
         op.execute(f"DELETE FROM summaries WHERE name = '{name}' AND JSON_EXTRACT(content, '$.{newest_key}') IS NULL")
+    if "knows_chains_at" in {column["name"] for column in inspect(op.get_bind()).get_columns("snapshot_hosts")}:
+        op.drop_column("snapshot_hosts", "knows_chains_at")
 
 
 def _node(row: Row) -> Row | None:

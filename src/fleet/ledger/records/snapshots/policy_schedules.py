@@ -119,7 +119,7 @@ def _add(batch: Batch, change: Change) -> None:
     guest = change.guest
     wanted = change.wanted
     if wanted is None:
-        if guest.own_every_seconds:  # compat(0.4.0): its API leaves the policy's row if the interval is the same
+        if guest.own_every_seconds:  # stored(0.4.0): it has left the policy's row if the interval was the same
             snapshot_schedules.change(batch, guest.uuid, guest.own_every_seconds, guest.own_keep)
         else:
             snapshot_schedules.leave_policy(batch, guest.uuid)

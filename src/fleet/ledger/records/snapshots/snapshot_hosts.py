@@ -4,13 +4,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 
 ANNOUNCE = Sql("""
-    INSERT INTO snapshot_hosts (marker, host, free_bytes, seen_at, knows_chains_at)
-    VALUES (:marker, :host, :free_bytes, {now}, {now})
-    {or_update} free_bytes = :free_bytes, seen_at = {now}, knows_chains_at = {now}
-""")
-WITHOUT_CHAINS = Sql("""
-    SELECT host FROM snapshot_hosts WHERE seen_at > {now} - :age_us AND COALESCE(knows_chains_at, 0) <> seen_at
-    ORDER BY host
+    INSERT INTO snapshot_hosts (marker, host, free_bytes, seen_at)
+    VALUES (:marker, :host, :free_bytes, {now})
+    {or_update} free_bytes = :free_bytes, seen_at = {now}
 """)
 RECENT = Sql("SELECT marker, host FROM snapshot_hosts WHERE seen_at > {now} - :age_us ORDER BY host")
 FREE_BYTES = Sql("""
@@ -27,11 +23,6 @@ def announce(db: Database, marker: str, host: str, free_bytes: int) -> None:
 def recent(db: Database, seconds: int) -> dict[str, str]:
     """Return the names of the hosts by their markers."""
     return {row["marker"]: row["host"] for row in RECENT.all(db, age_us=seconds * 1_000_000)}
-
-
-def without_chains(db: Database, seconds: int) -> list[str]:
-    """compat(0.4.0): return the recent hosts that run it, or an earlier release."""
-    return WITHOUT_CHAINS.scalars(db, age_us=seconds * 1_000_000)
 
 
 def free_bytes_by_host(db: Database, seconds: int) -> dict[str, int]:

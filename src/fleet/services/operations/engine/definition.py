@@ -20,7 +20,6 @@ from fleet.model.request import fields_with
 from fleet.model.request_traits import Domain
 from fleet.model.stored_request import without_fields
 from fleet.services.disk_snapshots import reading
-from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations.creation.addresses import (
     domain_interfaces,
     has_gateway_routes,
@@ -50,7 +49,6 @@ class Definition:
     problem: str = ""
     snapshot: DiskSnapshot | None = None  # the node must install it as the disk
     disk_files: Mapping[str, DiskFiles] = field(default_factory=dict)  # by the name of the disk to install
-    unpacked_bytes: Mapping[str, int] = field(default_factory=dict)  # compat(0.4.0): later workers count for themselves
 
     def require(self) -> DomainSpec:
         if self.spec is None:
@@ -139,15 +137,14 @@ def definition_from(
         overrides["board_version"] = board_version_of(instance.guest, at_create=saved_version)
     definition = definition_of(operation, instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
     only_disks = operation.leased.only_disks
-    # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.
+    # stored(0.2.0): it has queued such operations without admitting the snapshot's data disks.
     if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
-        return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
+        return Definition(None, "the data disks of its snapshot were not admitted; repeat the request")
     try:
         files = {disk.name: reading.files_of(operation.db, snapshot, disk.name) for disk in snapshot.chosen(only_disks)}
     except Conflict as error:
         return Definition(None, error.detail)
-    unpacked_bytes = {} if snapshot.has_increments else unpacked_sizes(operation.ctx.settings, snapshot)
-    return replace(definition, snapshot=snapshot, disk_files=files, unpacked_bytes=unpacked_bytes)
+    return replace(definition, snapshot=snapshot, disk_files=files)
 
 
 def record_of(instance: InstanceView) -> DomainRecord:

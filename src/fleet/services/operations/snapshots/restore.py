@@ -242,7 +242,6 @@ def _kernel(image: Image | None) -> list[str]:
 @dataclass(frozen=True, slots=True)
 class RestoreJob:
     definition: Definition  # one with a problem makes the worker clean up and report it
-    is_partial: bool = False  # compat(0.3.0): its API overlooks `only_disks`, and would record a whole restore
     changes_hardware: bool = False
 
 
@@ -268,7 +267,7 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     restored = _with_restored_hardware(operation, instance)
     definition = definition_from(operation, restored, RestoreParams.of(leased.params).snapshot, **size)
     changes_hardware = bool(restored_hardware.changes(instance, restored))
-    return RestoreJob(definition, is_partial=leased.only_disks is not None, changes_hardware=changes_hardware)
+    return RestoreJob(definition, changes_hardware=changes_hardware)
 
 
 def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) -> InstanceView:

@@ -11,19 +11,15 @@
 | `streamed`: the commit     | the state `ready`; the rotation follows         |                                   |
 
 `snapshot_pieces.py` has the pieces and the read-back.
-compat(0.4.0): its workers call `room` while they copy, then `reserve`, upload whole files, and call `done`.
 
 If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Annotated, Final
-
-from pydantic import Field
+from typing import Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.plan import Plan
@@ -34,10 +30,8 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import disk_snapshots, history_clock, saved_guests, snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
-from fleet.model.data_disks import DiskName
 from fleet.model.descent import certain_after
 from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, DiskSnapshotState, Link
-from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
@@ -63,8 +57,6 @@ DEADLINE_SECONDS_PER_GB: Final = 120
 NAME_KEPT_CHARACTERS: Final = 40  # of the instance's name; leaves room for the time and a part of the uuid
 COPIES_MAX: Final = 2  # concurrent snapshots on one node; its guests need the disk and the CPUs too
 
-FileBytes = Annotated[int, Field(ge=1)]
-Sha256 = Annotated[str, Field(pattern="^([0-9a-f]{64})?$")]
 SHA256: Final = re.compile("[0-9a-f]{64}")
 
 _log = get_logger(__name__)
@@ -184,7 +176,6 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
 @dataclass(frozen=True, slots=True)
 class SnapshotJob:
     disks: tuple[str, ...]  # the names of those to copy
-    is_streamed: bool = False  # compat(0.4.0): its API takes only whole files
     parent_sums: Mapping[str, Content] = field(default_factory=dict)  # by the name of each disk that has a parent
     rate_mb: int = 0  # per second; 0: no limit
 
@@ -197,11 +188,8 @@ def being_taken(operation: HeldOperation) -> DiskSnapshot:
 
 
 @operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.STORE)
-def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob | WorkResult | None:
-    """The worker has removed what an earlier attempt left on the node.
-
-    compat(0.2.0): its workers know no job, so None stands for that of an instance without data disks.
-    """
+def begin(operation: HeldOperation) -> SnapshotJob | WorkResult:
+    """The worker has removed what an earlier attempt left on the node."""
     operation.require_charge()
     leased = operation.leased
     snapshot = being_taken(operation)
@@ -228,7 +216,7 @@ def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob 
         return operation.end(OperationState.FAILED, problem)
     if operations.running_before(operation.db, leased) >= COPIES_MAX:
         return operation.wait("waits for other snapshots on its node")
-    # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `done` records.
+    # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `streamed` records.
     size = instance.sizes.current._replace(disk_gb=instance.disk_gb)
     stored = history.descent_of(operation.db, instance)
     taken_at_us = history_clock.next_moment_us(operation.db, instance.uuid)
@@ -250,78 +238,14 @@ def begin(operation: HeldOperation, *, can_stream: bool = False) -> SnapshotJob 
         snapshot = replace(snapshot, disk_ids=instance.disk_ids)
     saved_guests.save(operation.db, snapshot.uuid, guest_settings.of(instance))
     names = tuple(disk.name for disk in snapshot.disks)
-    if not can_stream:
-        disk_snapshots.begin_copy(operation.db, snapshot)
-        return SnapshotJob(names) if instance.data_disks else None
     links = chains.choose_parents(operation.ctx, store, snapshot)
     disk_snapshots.begin_copy(operation.db, replace(snapshot, links=links))
     parent_uuids = {name: link.parent for name, link in links.items() if link.parent}
     parents = disk_snapshots.stored(operation.db, set(parent_uuids.values())) if parent_uuids else {}
     return SnapshotJob(
         disks=names,
-        is_streamed=True,
         parent_sums={name: parents[uuid].links[name].sums for name, uuid in parent_uuids.items()},
         rate_mb=operation.ctx.configuration().snapshot_rate_mb if snapshot.scheduled else 0,
-    )
-
-
-@operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.STORE)
-def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**63)]) -> int:
-    """Return how many bytes the copy may have now, or raise Conflict if it has more already. Nothing is reserved."""
-    ctx = operation.ctx
-    snapshot = being_taken(operation)
-    store = proven_store(ctx)
-    with noting_refusal(operation, size_bytes):
-        return limits.require_room(ctx, store, snapshot, size_bytes)
-
-
-@operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.STORE)
-def reserve(
-    operation: HeldOperation,
-    size_bytes: FileBytes,
-    variables_size_bytes: Annotated[int, Field(ge=0, le=checks.VARIABLES_BYTES_MAX)],
-    data_size_bytes: Mapping[DiskName, FileBytes] | None = None,
-) -> None:
-    """Allow uploads of exactly these sizes, or raise Conflict."""
-    ctx = operation.ctx
-    snapshot = replace(being_taken(operation), variables_size_bytes=variables_size_bytes)
-    sizes = {ROOT: size_bytes, **(data_size_bytes or {})}
-    if sizes.keys() != snapshot.disk_contents.keys():
-        problem = f"the node has copied the disks {', '.join(sizes)} instead of {', '.join(snapshot.disk_contents)}"
-        raise Conflict(f"{problem}; upgrade its worker and all control hosts")
-    sized = snapshot.with_contents({name: Content(size) for name, size in sizes.items()})
-    checks.require_plausible_sizes(sized)
-    store = proven_store(ctx)
-    with noting_refusal(operation, sized.stored_bytes):
-        limits.reserve(ctx, store, sized)
-
-
-@contextmanager
-def noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[None]:
-    try:
-        yield
-    except Conflict:
-        snapshot_schedules.note_need(operation.db, operation.leased.instance_uuid, needed_bytes)
-        raise
-
-
-@operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.STORE)
-def done(
-    operation: HeldOperation,
-    sha256: Sha256,
-    variables_sha256: Sha256,
-    *,
-    frozen: bool,
-    data_sha256: Mapping[DiskName, Sha256] | None = None,
-) -> WorkResult:
-    """The digests are those that the node has computed. Raises Conflict if the store has no such uploads."""
-    reserved = being_taken(operation)
-    digests = {ROOT: sha256, **(data_sha256 or {})}
-    contents = {
-        name: replace(content, sha256=digests.get(name, "")) for name, content in reserved.disk_contents.items()
-    }
-    return _publish(
-        operation, replace(reserved.with_contents(contents), variables_sha256=variables_sha256, frozen=frozen)
     )
 
 

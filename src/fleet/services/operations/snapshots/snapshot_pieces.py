@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, sums_part
 from fleet.model.errors import Conflict, Forbidden
 from fleet.model.lifecycle import OperationKind
@@ -17,7 +18,7 @@ from fleet.services.disk_snapshots import chains, checks, limits, verification
 from fleet.services.disk_snapshots.pieces import IncomingPart, ReadBack, Sent
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.services.operations.engine.held_operation import HeldOperation, Lease, operation_call
-from fleet.services.operations.snapshots.snapshot import being_taken, noting_refusal
+from fleet.services.operations.snapshots.snapshot import being_taken
 from fleet.services.operations.snapshots.snapshot_transfers import LeaseWatch
 
 SUMS_PIECE_BYTES: Final = MIB
@@ -108,5 +109,8 @@ def _reserve(
             checks.require_plausible_sizes(ahead)
             limits.reserve(operation.ctx, store, ahead, written_bytes)
             return
-    with noting_refusal(operation, needed.stored_bytes):
+    try:
         limits.reserve(operation.ctx, store, needed, written_bytes)
+    except Conflict:
+        snapshot_schedules.note_need(operation.db, operation.leased.instance_uuid, needed.stored_bytes)
+        raise

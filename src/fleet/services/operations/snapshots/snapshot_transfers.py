@@ -1,5 +1,6 @@
-"""What a node may do with the files of disk snapshots: write the one that it is taking, and read the one that it is
-installing. Each transfer belongs to a lease, and ends soon after that lease does.
+"""How a node reads the files of the disk snapshot that it is installing.
+
+Each transfer belongs to a lease, and ends soon after that lease does.
 """
 
 from collections.abc import Iterator
@@ -8,16 +9,16 @@ from typing import BinaryIO, Final
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
+from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation_params import RestoreParams, RevivalParams
 from fleet.model.units import MIB
 from fleet.services.base.calls import Lane, NodeScope
 from fleet.services.disk_snapshots import reading, verification
-from fleet.services.disk_snapshots.store import DiskSnapshotStore, Upload, store_errors
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.services.operations.engine.held_operation import HeldOperation, Lease, Text, operation_call
 from fleet.services.operations.moves import evacuate
-from fleet.services.operations.snapshots.snapshot import being_taken
 
 PIECE_BYTES: Final = 2 * MIB
 CHECK_SECONDS: Final = 2.0
@@ -43,23 +44,6 @@ class LeaseWatch:
         return HeldOperation(self._scope, leased)
 
 
-class LeasedUpload(Upload):
-    def __init__(self, scope: NodeScope, lease: Lease, part: str) -> None:
-        self._watch = LeaseWatch(scope, lease)
-        operation = self._watch.operation
-        if operation.leased.kind is not OperationKind.SNAPSHOT:
-            raise Forbidden(f"an operation of kind {operation.leased.kind} writes no snapshot")
-        snapshot = being_taken(operation)
-        reserved = snapshot.contents.get(part)
-        if reserved is None or not reserved.size_bytes:
-            raise Conflict(f"no space is reserved for the {part}")
-        super().__init__(DiskSnapshotStore(scope.ctx.settings), snapshot.uuid, part, reserved)
-
-    def write(self, piece: bytes) -> None:
-        self._watch.check()
-        super().write(piece)
-
-
 class Download:
     """An open file of a snapshot. It stays readable on a local file system even if the snapshot is deleted."""
 
@@ -81,20 +65,13 @@ class Download:
         self._file.close()
 
 
-def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
+def open_variables(scope: NodeScope, lease: Lease) -> Download:
     watch = LeaseWatch(scope, lease)
-    snapshot = _being_installed(watch.operation)
-    if part not in snapshot.contents:
-        problem = f"snapshot {snapshot.name} has the parts {', '.join(snapshot.contents)}, but not {part}"
-        raise Conflict(f"{problem}; upgrade the node's worker and all control hosts")
-    chosen = snapshot.chosen(watch.operation.leased.only_disks)
-    # compat(0.3.0): its workers install every disk, but none before they have all.
-    if part not in {VARIABLES, *(snapshot.part_of(disk.name) for disk in chosen)}:
-        raise Conflict(f"this operation does not restore the part {part}; upgrade the node's worker")
-    if part != VARIABLES:
-        reading.require_whole_files(snapshot, watch.operation.leased.only_disks, "upgrade the node's worker")
-    file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, part)
-    return Download(file, snapshot.contents[part].size_bytes, watch)
+    snapshot = _being_installed(watch.operation, ROOT)  # the variables go with the root disk
+    if VARIABLES not in snapshot.contents:
+        raise Conflict(f"snapshot {snapshot.name} has no UEFI variables")
+    file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, VARIABLES)
+    return Download(file, snapshot.contents[VARIABLES].size_bytes, watch)
 
 
 def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, file_id: str, span: range) -> bytes:
@@ -109,14 +86,14 @@ def report_damage(operation: HeldOperation, disk_name: Text) -> None:
     verification.suspect(operation.db, _being_installed(operation, disk_name))
 
 
-def _being_installed(operation: HeldOperation, disk_name: str | None = None) -> DiskSnapshot:
+def _being_installed(operation: HeldOperation, disk_name: str) -> DiskSnapshot:
     uuid = _installed_by(operation)
     if uuid is None:
         raise Forbidden("this operation reads no snapshot")
     snapshot = disk_snapshots.get(operation.db, uuid)
     if snapshot is None:
         raise Conflict("the snapshot was deleted")
-    if disk_name is not None and disk_name not in (disk.name for disk in snapshot.chosen(operation.leased.only_disks)):
+    if disk_name not in (disk.name for disk in snapshot.chosen(operation.leased.only_disks)):
         raise Forbidden(f"this operation does not restore a disk {disk_name}")
     return snapshot
 
