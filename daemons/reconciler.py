@@ -32,7 +32,6 @@ from fleet.services.monitoring import server_certificates
 from fleet.services.notifications import threads as notifications
 from fleet.services.notifications.heartbeat import Part
 from fleet.services.operations.creation import wait_queue
-from fleet.services.operations.deletion import delete
 from fleet.services.operations.snapshots import snapshot_policy, snapshot_schedule
 from fleet.services.recovery import blocker, removed_node, returned_instances
 from fleet.services.runtime import host_report, presence
@@ -88,7 +87,6 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         PeriodicTask(lambda: returned_instances.resume_returned(context), seconds=3),
         PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
         PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
-        PeriodicTask(lambda: delete.record_finished(context), seconds=60),  # compat(0.3.0)
         PeriodicTask(wait_queue.WaitQueue(context, restart_plan.needed_nodes).advance, wait_queue.POLL_SECONDS),
         PeriodicTask(snapshot_policy.PolicySweep(db).advance, snapshot_policy.POLL_SECONDS),
         PeriodicTask(lambda: snapshot_schedule.start_due(context), snapshot_schedule.POLL_SECONDS),

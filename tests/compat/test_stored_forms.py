@@ -1,32 +1,28 @@
-"""The types of `params` and `details` read what each release has stored, and write the same."""
+"""The types of `params` and `details` read what the revisions have made of each release, and write the same."""
 
 import json
-import sqlite3
 from contextlib import closing
-from dataclasses import fields, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
 from fleet.model import operation_params, task_params
 from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.maintenance import Options
 from fleet.model.stored_form import StoredForm
-from tests.compat import baseline_files
+from tests.compat import baseline_files, sql_script
 
 # The first release stored neither tasks nor parameters.
 _, *BASELINES = baseline_files.matching("*-sqlite.sql")
-# `named` does to the tasks what r0039 does.
 DOCUMENTS = """
-    WITH named AS (SELECT id, details,
-        CASE WHEN kind = 'rebalance' THEN JSON_REMOVE(params, '$.since', '$.nodes', '$.totals') ELSE params END
-            AS params,
-        CASE WHEN kind = 'drain' AND node = '' THEN 'maintenance' ELSE kind END AS kind FROM tasks)
     SELECT kind, params FROM operations WHERE params IS NOT NULL
-    UNION ALL SELECT kind || ' details', details FROM named
-    UNION ALL SELECT kind || ' params', params FROM named
-    UNION ALL SELECT kind || ' move', m.details FROM task_moves m JOIN named ON named.id = m.task_id
+    UNION ALL SELECT kind || ' details', details FROM tasks
+    UNION ALL SELECT kind || ' params', params FROM tasks
+    UNION ALL SELECT kind || ' move', m.details FROM task_moves m JOIN tasks t ON t.id = m.task_id
         WHERE m.details <> '{}'
 """
 FORMS: dict[str, type[StoredForm]] = {
@@ -60,10 +56,12 @@ def as_json(document: dict[str, Any]) -> Any:
 
 
 @pytest.mark.parametrize("baseline", BASELINES, ids=lambda path: path.name)
-def test_documents_of_a_release_make_the_round_trip(baseline: Path) -> None:
-    with closing(sqlite3.connect(":memory:")) as ledger:
-        ledger.executescript(baseline_files.read(baseline))
-        rows = ledger.execute(DOCUMENTS).fetchall()
+def test_documents_of_a_release_make_the_round_trip(baseline: Path, sqlite_url: str) -> None:
+    sql_script.load(sqlite_url, baseline_files.read(baseline))
+    with closing(Database(sqlite_url)) as db:
+        migrate(db)
+        with db.read() as conn:
+            rows = conn.exec_driver_sql(DOCUMENTS).all()
     assert rows
     for kind, text in rows:
         stored = json.loads(text)
@@ -78,5 +76,4 @@ def test_documents_of_a_release_make_the_round_trip(baseline: Path) -> None:
         # Without its origin, each value passes through its field.
         rebuilt = as_json(replace(form, _origin=None).stored())
         assert rebuilt.items() >= stored.items(), kind
-        always = {field.name for field in fields(form) if field.metadata.get("always")}
-        assert rebuilt.keys() - stored.keys() <= always | {"restarted"}, kind
+        assert rebuilt.keys() - stored.keys() <= {"restarted"}, kind

@@ -3,7 +3,6 @@
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.services.operations.deletion import delete
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import ONE_GUEST, do, guest, instance, latest, recover
 
@@ -106,17 +105,3 @@ def test_restore_and_removal_fail_with_their_copy(world, copy, act):
     assert len(instance(world).data_disks) == 2
     do(world, f"{act}; run n1 {name}")
     assert latest(world, name)["state"] == "done"
-
-
-def test_reconciler_records_a_delete_that_an_earlier_release_has_carried_out(world, monkeypatch):
-    do(world, "snapshot a; delete a; run n1 a.snapshot")
-    delete.record_finished(world.ctx)
-    assert instance(world).state == "running"
-    monkeypatch.setattr(delete, "_await_copies", lambda _operation: None)
-    monkeypatch.setattr(world.invariants, "check", lambda: None)  # they know only today's order of the steps
-    do(world, "run n1 a.delete")
-    assert instance(world).state == "running"
-
-    delete.record_finished(world.ctx)
-
-    assert instance(world).state == "deleted"

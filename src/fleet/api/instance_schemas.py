@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
-from pydantic import AfterValidator, Field, ValidationInfo, field_validator
+from pydantic import Field, ValidationInfo, field_validator
 
 from fleet.api.hardware_schemas import InstanceHardware, instance_hardware
 from fleet.api.paging import Paging
@@ -16,11 +16,10 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.broken_host import Lack
 from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
-from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.hardware import Assignment
 from fleet.model.input_errors import invalid
-from fleet.model.interfaces import guest_macs, interfaces_of
+from fleet.model.interfaces import interfaces_of
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.migration import BANDWIDTH_MB_MAX
@@ -160,11 +159,8 @@ class InstanceAnswer(ResponseModel):
     fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
     interfaces: list[InterfaceAnswer] = Field(description="One for each of `networks`")
     mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")
-    # compat(0.1.0): it stored whatever a node reported, and the web console offers these for copying.
-    addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
-    ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
-        "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"
-    )
+    addresses: list[str] = source("guest.addresses", [])
+    ports: dict[str, str] = source("guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`")
     sata_disks: list[str] = source("guest.sata_disks", [], "The disks that its guest has on SATA; others are virtio")
     machine: str = source("guest.machine", "", "The hypervisor's machine type; a cold move can change it")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
@@ -307,7 +303,7 @@ def instance_answer(view: InstanceView, held: Assignment | None = None, lacks: S
         metadata["affinity"] = affinity
     waiting = WaitingAnswer.of(view) if view.state is InstanceState.PENDING else None
     keep = view.request.get("snapshot_keep", KEEP_DEFAULT) if "snapshot_every_seconds" in view.request else 0
-    macs = guest_macs(view.uuid, view.request, view.guest, adopted=view.origin is Origin.ADOPTED)
+    macs = view.guest.get("macs", [])
     return InstanceAnswer.of(
         view,
         snapshot_keep=keep,
@@ -329,6 +325,6 @@ def _interface_answers(view: InstanceView, reported_macs: list[str]) -> list[Int
         return []
     interfaces = interfaces_of(view.uuid, view.request)
     macs = [interface.mac for interface in interfaces]
-    if "interfaces" not in view.request and len(reported_macs) == len(macs):  # compat(0.1.0): its guests have others
+    if "interfaces" not in view.request and len(reported_macs) == len(macs):  # stored(0.1.0): its guests have others
         macs = reported_macs
     return [InterfaceAnswer.of(interface, mac=mac) for interface, mac in zip(interfaces, macs, strict=True)]

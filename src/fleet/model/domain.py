@@ -140,7 +140,7 @@ class Domain(HasRecord):
     hardware: Assignment = NO_HARDWARE  # what fleet has given it
     device_ports: Mapping[str, str] = field(default_factory=dict, compare=False)  # of `hardware`, by address
     allowed_cpus: str = field(default="", compare=False)  # the CPU list on which any of its threads may run; empty: all
-    is_bound_to_cell: bool = field(default=False, compare=False)  # compat(0.3.0): it binds the memory strictly
+    is_bound_to_cell: bool = field(default=False, compare=False)  # stored(0.3.0): it bound the memory strictly
 
     @property
     def disks(self) -> tuple[Disk, ...]:

@@ -110,17 +110,8 @@ def has_filter(request: StoredRequest) -> bool:
 
 
 def version_1_macs(uuid: str, networks: int) -> list[str]:
-    """compat(0.1.0): its guests are of version 1."""
+    """stored(0.1.0): its guests are of version 1."""
     return ["52:54:00:" + _digest(uuid, index)[:3].hex(":") for index in range(networks or 1)]
-
-
-def guest_macs(uuid: str, request: StoredRequest, facts: Mapping[str, Any], *, adopted: bool) -> list[str]:
-    """Return the MAC addresses of a guest's domain, as far as they follow from the report of its node."""
-    if "macs" in facts:
-        return list(facts["macs"])
-    if facts.get("machine") and not adopted:  # compat(0.1.0): its workers do not report them
-        return version_1_macs(uuid, len(request.get("networks", ())))
-    return []
 
 
 def _digest(uuid: str, index: int) -> bytes:

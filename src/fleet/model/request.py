@@ -324,7 +324,7 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("ssh_keys")
     @classmethod
     def _parse_ssh_keys(cls, keys: list[str]) -> list[str]:
-        if issubclass(cls, PlacementRequest):  # compat(0.1.0): it has stored damaged keys
+        if issubclass(cls, PlacementRequest):  # stored(0.1.0): its guests and decisions can have damaged keys
             return keys
         return parse_ssh_keys(keys)
 
@@ -336,7 +336,7 @@ class InstanceRequest(StrictModel):
                 raise invalid("metadata.affinity", "affinity is given too; keep one of them")
             return parse_affinity(given, "metadata.affinity")
 
-        if not issubclass(cls, PlacementRequest):  # compat(0.1.0-preview): it stored metadata of any size
+        if not issubclass(cls, PlacementRequest):  # stored(0.1.0-preview): it took metadata of any size
             text = json.dumps(_metadata_form(value), ensure_ascii=False, separators=(",", ":"))
             if (size := len(text.encode())) > METADATA_BYTES_MAX:
                 raise ValueError(f"is {size} bytes as JSON, at most {METADATA_BYTES_MAX} (64 KiB) are allowed")

@@ -44,7 +44,7 @@ class DrainParams(DeadlineParams):
 @dataclass(frozen=True, kw_only=True)
 class EvacuationDetails(StoredForm):
     rebuild: bool = field(default=False, metadata=ALWAYS)
-    restore: bool = field(default=False, metadata=ALWAYS)  # compat(0.1.0): its tasks lack the key
+    restore: bool = field(default=False, metadata=ALWAYS)
     blocked_only: bool = False  # the node is cut off from Ceph, but may be on
     broken_host: bool = False  # the node lives, and has lost the storage of these guests
     snapshots: Mapping[str, str] | None = None  # the operator's choices, by instance; both are uuids
@@ -117,7 +117,7 @@ class ReliefDetails(RebalanceDetails):
 
 @dataclass(frozen=True, kw_only=True)
 class RebalanceParams(DeadlineParams):
-    max_moves: int | None = None  # compat(0.1.0): it stores no limit
+    max_moves: int = field(default=0, metadata=ALWAYS)  # for all its plans together
     reason: str | None = None  # why a relief has no moves
 
 

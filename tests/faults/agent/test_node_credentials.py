@@ -1,11 +1,9 @@
 """Nodes work with only a token and a limited Redis account, and their false reports do not break the fleet."""
 
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
 
-from fleet.api.instance_schemas import instance_answer
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
@@ -67,14 +65,6 @@ def test_only_real_addresses_of_a_guest_are_stored(rig):
     stored = rig.instance(uuid).guest
     assert stored["addresses"] == ["10.0.0.5", "2001:db8::2"]
     assert stored["ports"] == {"80": "127.0.0.1:40001"}
-
-
-def test_api_omits_false_addresses_that_an_older_release_stored(rig):
-    guest = {"addresses": ["::1%$(id)", "10.0.0.5"], "ports": {"22": "$(id):22"}}
-
-    answer = instance_answer(replace(rig.instance(running(rig).uuid), guest=guest))
-
-    assert (answer.addresses, answer.ports) == (["10.0.0.5"], {})
 
 
 def test_long_preflight_report_is_cut_and_the_create_still_moves(rig):

@@ -6,7 +6,7 @@ from fleet.ledger.records.queue import migration
 from fleet.model.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.recovery import lost_node
-from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import rows
 from tests.support.rigs import sites
 from tests.support.rigs.domains import ADMIN, ledger_state
 from tests.support.rigs.operation_steps import begin
@@ -16,8 +16,8 @@ pytestmark = pytest.mark.system
 site = sites.site
 
 
-@pytest.fixture(params=["named", "written by 5c5a996"])
-def uuid(site, request):
+@pytest.fixture
+def uuid(site):
     """A resize has moved the guest to n2 and is still open. A migration back to n1 waits behind it."""
     (uuid,) = site.fill(1)
     site.schedule("cordoned", "n3", "n4")
@@ -30,8 +30,6 @@ def uuid(site, request):
     site.context.views.refresh()
     back = begin(site, uuid, "n1")
     assert rows(site.db, "SELECT operation_uuid FROM charges WHERE role = 'incoming'") == [{"operation_uuid": back}]
-    if request.param != "named":
-        execute(site.db, "UPDATE charges SET operation_uuid = NULL")
     assert migration.reservation(site.db, uuid).holder == back
     return uuid
 
@@ -50,10 +48,3 @@ def test_giving_up_does_not_settle_a_move_that_never_began(site, uuid):
     lost_node.give_up(site.context, "n2", ADMIN)
 
     assert ledger_state(site, uuid) == ("lost", "n2", 0)
-
-
-def test_stale_name_is_resolved_like_an_empty_one(site, uuid):
-    holder = migration.reservation(site.db, uuid).holder
-    execute(site.db, "UPDATE charges SET operation_uuid = instance_uuid")
-
-    assert migration.reservation(site.db, uuid).holder == holder

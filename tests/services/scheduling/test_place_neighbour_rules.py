@@ -172,16 +172,12 @@ def test_end_of_a_move_records_the_break_of_a_dependant_that_came_meanwhile(db, 
 
 
 @pytest.mark.parametrize("within", [None, "rack"])
-@pytest.mark.parametrize("is_listed", [True, False])
-def test_watcher_that_arrives_after_the_decision_is_seen_under_the_lock(db, within, is_listed):
+def test_watcher_that_arrives_after_the_decision_is_seen_under_the_lock(db, within):
     ctx = fleet_of(db, "abc" if within else "ab")
     noisy = on(ctx, "a", NOISY)
 
     def watcher_arrives():
         on(placement_setup.process(db), "c" if within else "b", {"placement_rules": [{**APART, "within": within}]})
-        if not is_listed:
-            fleet_setup.execute(db, "DELETE FROM rule_watches")
-            fleet_setup.execute(db, "UPDATE instances SET watches_listed = 0")
 
     refusal = refused(choose_destination(overtaken(ctx, watcher_arrives), noisy, destinations=["b"]))
 

@@ -27,7 +27,7 @@ def test_keys_of_a_newer_release_survive_a_change() -> None:
     assert stored["snapshot"] == "old"
 
 
-def test_a_change_adds_no_key_that_an_older_release_left_out() -> None:
+def test_a_change_adds_no_key_that_was_absent() -> None:
     changed = replace(EvacuationDetails.of({"rebuild": True}), blocked_only=True)
     assert changed.stored() == {"rebuild": True, "blocked_only": True}
 

@@ -60,7 +60,7 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
     if view.name != sent["name"]:
         return "was renamed since its creation through /sf"
     size = view.sizes.target
-    root, *further = without_cdroms(sent["disk"], sent.get("cdrom_positions", ()))  # compat(0.4.0): it lacks the key
+    root, *further = without_cdroms(sent["disk"], sent["cdrom_positions"])
     has_same_disk = root.get("size") in {None, size.disk_gb}
     if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
         return "was resized since its creation through /sf"
@@ -92,8 +92,7 @@ def document(
         **{name: request[name] for name in AS_SENT},
         "disk_spec": request["disk"],
         "present_size": present_size,
-        # compat(0.2.0): the records of builds before it lack the key.
-        "metadata": metadata_of(view, sent) or request.get("metadata", {}),
+        "metadata": metadata_of(view, sent) or request["metadata"],
         "user_data": request["user_data"] if with_user_data else None,
         # The Ansible module compares these with the networks of its play, and the next two with its options.
         "interfaces": [],

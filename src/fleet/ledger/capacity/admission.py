@@ -318,8 +318,8 @@ def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> li
         statement.into(batch, _node_values(plans[index]))
     storages.MOUNTS.into(batch, nodes={growth.node_id for growth in growths})
     PAYERS.into(batch, names=namespaces)
-    for namespace, digests in tags.items():
-        watches.MAY_BE_WATCHED.into(batch, namespace=namespace, digests=digests)
+    for digests in tags.values():
+        watches.MAY_BE_WATCHED.into(batch, digests=digests)
     results = iter(batch.send())
     matched = {index for index in lock_order if next(results).matched == 1}
     mounts = {node_id: storages.Mount(storage, limit_gb) for node_id, storage, limit_gb in next(results).rows}

@@ -1,11 +1,13 @@
-"""Adds the addresses that no create has reserved: those of adopted and rebuilt guests, and of guests of 0.1.0.
+"""Adds the addresses that no create has reserved: those of adopted and rebuilt guests.
+
+stored(0.4.0): its guests lack the rows for what they rely on, and those of 0.1.0 lack all rows.
 
 Such a guest has its address already, so a duplicate can only be reported, and kept from any third instance.
 What the guest relies on is added too (`networks/reliance.py`). The progress is in `addresses_listed`:
 
 | value       | meaning                                                                                      |
 |-------------|----------------------------------------------------------------------------------------------|
-| `no`        | the default, also for 0.1.0; set again when the node reports on the guest                    |
+| `no`        | the default; set again when the node reports on the guest                                    |
 | `duplicate` | another instance has one of them, and an event says so; tried again, as that one may be gone |
 | `yes`       | each address has its row, or is shared between an adopted guest and its successor            |
 """
@@ -22,7 +24,6 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.networks import addresses, members, records, reliance
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Holder, Role
 from fleet.ledger.records import events
-from fleet.model.interfaces import guest_macs
 from fleet.model.stored_request import StoredRequest
 
 DUPLICATE: Final = "two instances have the same address"
@@ -98,7 +99,7 @@ def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
     marks = {}
     ranges = reliance.Ranges(records.load(conn))
     for instance in instances:
-        macs = guest_macs(instance.uuid, instance.request, instance.facts, adopted=instance.adopted)
+        macs = instance.facts.get("macs", ())
         wanted = addresses.named_in(instance.request) | {Address(EVERY_NETWORK, mac) for mac in macs}
         marks[instance.uuid] = "yes"
         reliance.hold(conn, instance.uuid, instance.request, ranges)

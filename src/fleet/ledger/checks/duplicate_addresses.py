@@ -13,7 +13,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.networks import addresses, old_copies
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Role, is_gone
-from fleet.model.interfaces import guest_macs
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.reliance import floating_addresses
 
@@ -96,7 +95,7 @@ def _among(db: Database, uuids: Collection[str] | None) -> list[DuplicateAddress
         if row["origin"] == Origin.ADOPTED:
             adopted.add(instance.uuid)
         request = json.loads(row["request"])
-        macs = guest_macs(instance.uuid, request, json.loads(row["guest"] or "{}"), adopted=instance.uuid in adopted)
+        macs = json.loads(row["guest"] or "{}").get("macs", ())
         own = addresses.named_in(request) | {Address(EVERY_NETWORK, mac) for mac in macs}
         for address in own | of_old_copy.get(instance.uuid, set()):
             owners[address].add(instance)

@@ -309,7 +309,6 @@ table(
     column("revision", Moment, "0", since=14),  # grows with each update; a time, so that no restore repeats a value
     column("protected", Boolean, "0", since=14),
     column("user_data_sha256", String(64), null=True, since=14),  # of a rebuilt instance, whose user data is lost
-    column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; compat(0.1.0): it writes none
     column("pause_reason", String(16), null=True, since=15),  # only in the state running: its guest is paused
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`
@@ -326,7 +325,6 @@ table(
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
-    index("namespace", "state", "watches_listed", since=14),
     index("node_id"),
     index("state", "updated_at"),
     index("state", "created_at", since=16),  # this and the next three: `records/instance_queries/instance_search.py`

@@ -106,7 +106,7 @@ def require_changeable(conn: Connection, instance: InstanceView, after: StoredRe
     for operation in operations.unfinished(conn, instance.uuid):
         problem = f"the instance has an unfinished {operation.kind}; change its networks when that has ended"
         raise Conflict(problem, state=state, operation=operation.uuid)
-    # compat(0.1.0): its guests would get other MAC addresses and DHCP leases.
+    # stored(0.1.0): its guests would get other MAC addresses and DHCP leases.
     if instance.guest.get("machine") and seed_version_of(instance.guest) < DERIVED_MACS_VERSION:
         raise Conflict("a guest that fleet 0.1.0 has made cannot change its networks; a fork of it can", state=state)
 

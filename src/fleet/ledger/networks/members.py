@@ -15,7 +15,6 @@ from fleet.ledger.networks.addresses import Address, Role
 from fleet.ledger.records.instance_queries.instance_states import SHOWN_STATE
 from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.fixed_addresses import ADDRESSES_MAX, without_prefix
-from fleet.model.guest_address import valid_addresses
 from fleet.model.interfaces import Interface, interfaces_of
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import Offer
@@ -165,7 +164,7 @@ def _member(row: Record, network: ClusterNetwork) -> Member:
         },
     )
     (interface,) = (one for one in interfaces if one.network in {"", network.node_network})
-    reported = [] if interface.filtered else valid_addresses(json.loads(row["reported"] or "[]"))
+    reported = [] if interface.filtered else json.loads(row["reported"] or "[]")
     in_subnet = [str(ip_address(address)) for address in reported if network.has_in_subnet(address)]
     return Member(
         instance_uuid=row["uuid"],

@@ -63,8 +63,6 @@ REINSTATE = Sql("""
         updated_at = {now}
     WHERE id = :id
 """)
-# compat(0.2.0): it leaves these rows when it removes a node.
-DELETE_SUPPLIES = Sql("DELETE FROM node_resources WHERE node_id = :id")
 DELETE_LABELS = Sql("DELETE FROM node_labels WHERE node_id = :id")
 INSERT_LABEL = Sql("INSERT INTO node_labels (node_id, label, value) VALUES (:id, :label, :value)")
 PROFILES = Sql("SELECT profile FROM node_gpu_pools WHERE node_id = :id AND profile <> ''")
@@ -177,7 +175,6 @@ def register(db: Database, node: NodeIn, keyed: Keyed | None = None, *, by: str 
             node_id = INSERT.scalar(conn, name=node.name)
         elif before is None:
             REVIVE.run(conn, id=node_id)
-            DELETE_SUPPLIES.run(conn, id=node_id)
         view = _declare(conn, node_id, node, before, by)
         idempotency.keep(conn, keyed, {"name": node.name})
         return view, before is None

@@ -10,9 +10,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
 from fleet.ledger.records import discs, events
 from fleet.ledger.records.requests import idempotency
-from fleet.model.arch import ARM64
 from fleet.model.errors import Conflict
-from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, ImageFile, ImageFormat
+from fleet.model.image import IMPORTED_PREFIX, Image, ImageFile, ImageFormat
 from fleet.names import qualified
 
 GET = WideSelect(
@@ -217,10 +216,7 @@ def url_file_sizes(db: Database) -> dict[str, int]:
 def from_kept(row: Record) -> Image:
     """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
-    image = from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
-
-    # compat(0.1.0): it leaves the column at its default, but arm64 has no BIOS.
-    return replace(image, firmware=Firmware.UEFI) if image.arch == ARM64 else image
+    return from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
 
 
 def _columns(image: Image) -> Record:

@@ -72,10 +72,10 @@ GUESTS = Sql(f"""
 """)
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
+                           decision_id, image_id, origin, protected, user_data_sha256, guest,
                            shakenfist_request, descent, disk_ids, identity_uuid, revision, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
+            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, :guest, :shakenfist_request,
             :descent, :disk_ids, :identity_uuid, :revision, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")

@@ -62,7 +62,7 @@ _SUBJECTS: Final = {
         where="state <> 'deleted'",
         ignored=(
             *("guest", "error", "wait_reason", "pause_reason", "panicked", "next_size", "unconfirmed"),
-            *("watches_listed", "addresses_listed", "descent", "descent_at", "history_at"),
+            *("addresses_listed", "descent", "descent_at", "history_at"),
             *("decision_id", "placement_attempts"),
         ),
         effects={

@@ -316,7 +316,7 @@ def decode_base(base: bytes) -> DecodedBase:
     attributes = [NodeAttributes()] * len(node_ids)
     gpus = [NO_GPUS] * len(node_ids)
     for at, form in header["traits"]:
-        if "gpu" in form:  # compat(0.1.0-preview): builds before it stored the GPUs here
+        if "gpu" in form:  # stored(0.1.0-preview): builds before it wrote the GPUs here
             gpus[at] = inventory_of(form.pop("gpu"))
         attributes[at] = NodeAttributes(**form)
     for at, form in header.get("gpus", []):
@@ -478,7 +478,7 @@ def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
     source = RecordReader(NEIGHBOURS, data)
     header = source.header
     tag_sets = header["tags"]
-    if "pairs" in header:  # compat(0.1.0-preview): builds before it stored each tag set in full
+    if "pairs" in header:  # stored(0.1.0-preview): builds before it wrote each tag set in full
         tag_sets = [dict(header["pairs"][at] for at in codes) for codes in tag_sets]
     columns = [source.column(described).tolist() for described in header["columns"]]
     found = [

@@ -6,8 +6,7 @@ from fleet.ledger.records.snapshots import saved_guests
 from fleet.model.board import board_version_of
 from fleet.model.errors import FleetError
 from fleet.model.identity import Identity, cloud_init_id
-from fleet.model.interfaces import DERIVED_MACS_VERSION, guest_macs, seed_version_of
-from fleet.model.lifecycle import Origin
+from fleet.model.interfaces import DERIVED_MACS_VERSION, seed_version_of
 from fleet.model.present_hardware import as_booted
 from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.model.stored_request import only_fields
@@ -49,11 +48,8 @@ def _identity_of(instance: InstanceView) -> Identity:
     inherited = instance.request.get("identity", {})
     macs = inherited.get("macs", {})
     if not inherited and seed_version_of(instance.guest) < DERIVED_MACS_VERSION:
-        # compat(0.1.0): the MAC addresses of its guests do not follow from the request.
-        reported = guest_macs(
-            instance.uuid, instance.request, instance.guest, adopted=instance.origin is Origin.ADOPTED
-        )
-        macs = {str(slot): mac for slot, mac in enumerate(reported)}
+        # stored(0.1.0): the MAC addresses of its guests do not follow from the request.
+        macs = {str(slot): mac for slot, mac in enumerate(instance.guest.get("macs", ()))}
     return Identity(
         uuid=inherited.get("uuid", instance.uuid),
         cloud_init_id=cloud_init_id(instance.uuid, instance.request),

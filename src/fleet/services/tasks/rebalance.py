@@ -152,10 +152,8 @@ def _start_moves(ctx: Context, task: Task) -> None:
 def _plan_again(ctx: Context, task: Task) -> bool:
     """Add the moves that the fleet needs now. False: there are none, or the run has reached a limit."""
     details = RebalanceDetails.of(task.details)
-    params = RebalanceParams.of(task.params)
     moved = [move.instance_uuid for move in task.moves if move.operation_id]
-    # compat(0.1.0): it stores no limit. Its plan is within the one that the operator gave.
-    max_moves = len(task.moves) if params.max_moves is None else params.max_moves
+    max_moves = RebalanceParams.of(task.params).max_moves
     if not task.moves or task.overdue or details.plans >= PLANS_MAX or len(moved) >= max_moves:
         return False
     plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=details.min_gain, moved=moved)
@@ -166,7 +164,7 @@ def _plan_again(ctx: Context, task: Task) -> bool:
     for move in plan.moves:
         numbered = replace(PlannedMoveDetails.of(move.details), plan=number)
         moves.append(replace(move, position=len(task.moves) + move.position, details=numbered.stored()))
-    steps.save(ctx, task, *moves, params=replace(params, max_moves=max_moves), details=replace(details, plans=number))
+    steps.save(ctx, task, *moves, details=replace(details, plans=number))
     return True
 
 

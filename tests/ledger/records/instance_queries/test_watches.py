@@ -1,6 +1,4 @@
-"""The ledger finds the instances whose constraints refer to a tag, whichever release wrote them."""
-
-import pytest
+"""The ledger finds the instances whose constraints refer to a tag."""
 
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.rule_scope import Change
@@ -25,24 +23,15 @@ OTHERS = {
 }
 
 
-def as_if_an_earlier_release_wrote_them(db):
-    fleet_setup.execute(db, "DELETE FROM rule_watches")
-    fleet_setup.execute(db, "UPDATE instances SET watches_listed = 0")
-
-
-@pytest.mark.parametrize("written_by", ["this release", "an earlier one", "an earlier one, then listed"])
-def test_watchers_of_a_tag_are_found(db, written_by):
+def test_watchers_of_a_tag_are_found(db):
     ctx = placement_setup.context(db)
     node_id = placement_setup.node(db, ctx, "a", {"rack": "r1"})
     for name, body in (WATCHERS | OTHERS).items():
         created(ctx, body, name=name)
         if name == "metadata":
             fleet_setup.delete(db, created(ctx, body, name="deleted").uuid)
-    if written_by != "this release":
-        as_if_an_earlier_release_wrote_them(db)
-    if written_by != "an earlier one":
-        assert not watches.tidy(db)
-        assert watches.TO_LIST.scalars(db) == watches.OF_DELETED.scalars(db) == []
+    assert not watches.tidy(db)
+    assert watches.OF_DELETED.scalars(db) == []
 
     assert {watcher.name for watcher in watches.watchers(db, NAMESPACE, NOISY)} == WATCHERS.keys()
     assert watches.watchers(db, "other", NOISY) == []

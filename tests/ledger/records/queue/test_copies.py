@@ -20,4 +20,3 @@ def test_only_a_delete_behind_a_copy_keeps_its_state(db):
     assert states == ["running", "deleting"]
     assert copies.requested_of(db, source.uuid) == copies.forks_of(db, source.uuid) == [forked.operation_id]
     assert copies.with_waiting_delete(db, [source.uuid, other.uuid]) == {source.uuid}
-    assert copies.deleted_unrecorded(db) == []

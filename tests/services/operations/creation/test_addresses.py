@@ -13,11 +13,10 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
-from fleet.model import interfaces
 from fleet.model.domain import Domain, DomainState, GuestTraits
 from fleet.model.errors import AddressTaken
 from fleet.model.guest import user_data_digest
-from fleet.model.interfaces import interfaces_of, version_1_macs
+from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.audit.adopt import record_instance
@@ -42,7 +41,7 @@ from tests.support.services.placement_setup import context, create, created, nod
 MAC = "02:00:00:12:34:56"
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 TOO_LARGE = {"cpus": 1000, "wait_for_capacity_seconds": 60}
-OLD_REPORT = GuestInfo(machine="pc-q35-7.2")
+OLD_REPORT = GuestInfo(machine="pc-q35-7.2", macs=("52:54:00:00:00:01",))  # of a guest of 0.1.0
 
 
 def naming(network="lan", **fixed):
@@ -147,12 +146,11 @@ def test_deleted_instance_keeps_its_address_while_its_lost_node_may_run_it(db, c
 def test_upgrade_warns_of_duplicates_and_succeeds(db, ctx, monkeypatch, capsys):
     for made in (created(ctx, name="web"), created(ctx, name="db")):
         report(ctx, made.uuid, OLD_REPORT)
-    monkeypatch.setattr(interfaces, "_digest", lambda _uuid, _index: bytes(32))
     monkeypatch.setattr(ctl, "open_database", lambda _config, **_: nullcontext(db))
 
     assert app.run(["ctl", "migrate-db"]) == 0
 
-    assert "both have the MAC address 52:54:00:00:00:00" in " ".join(capsys.readouterr().err.split())
+    assert "both have the MAC address 52:54:00:00:00:01" in " ".join(capsys.readouterr().err.split())
 
 
 def test_mac_address_of_version_1_is_taken_and_kept(db, ctx):
@@ -164,7 +162,7 @@ def test_mac_address_of_version_1_is_taken_and_kept(db, ctx):
 
     assert not domain_interfaces(instance, is_new=True)
     with pytest.raises(AddressTaken, match=made.uuid):
-        create(ctx, naming(mac=version_1_macs(made.uuid, 1)[0]))
+        create(ctx, naming(mac=OLD_REPORT.macs[0]))
 
 
 def test_guest_keeps_its_interfaces_before_and_after_the_report(db, ctx):

@@ -234,7 +234,7 @@ def test_network_that_a_recreated_guest_joins_later_is_filtered(ctx):
 def test_guest_of_0_1_0_keeps_its_mac_address_and_a_renamed_guest_its_host_name(ctx):
     made = web(ctx)
     set_state(ctx, made, "running")
-    report(ctx, made, machine="pc-q35-7.2", host_name="first")
+    report(ctx, made, machine="pc-q35-7.2", host_name="first", macs=tuple(version_1_macs(made.uuid, 1)))
     snapshot = snapshot_of(ctx, made)
     delete(ctx.database, made.uuid)
 

@@ -242,15 +242,6 @@ def test_what_a_request_left_open_gets_a_default_only_where_the_client_needs_one
     assert printed == compared | {"video": {"model": "cirrus", "memory": 16384}}
 
 
-def test_stored_request_without_metadata_is_read(api):
-    api.create()
-    execute(api.db, "UPDATE instances SET shakenfist_request = JSON_REMOVE(shakenfist_request, '$.metadata')")
-
-    [listed] = api.ok("GET", "/sf/instances")
-
-    assert listed["metadata"] == {}
-
-
 def test_only_an_ordinary_key_reads_user_data_and_only_what_came_through_sf(api):
     made = api.create(user_data=USER_DATA)
     api.ok("POST", "/instances", NATIVE | {"user_data": "#!/bin/sh\necho hunter2"}, ONE)

@@ -257,7 +257,7 @@ def rescue_metadata(rescue: Rescue) -> dict[str, str]:
 
 
 def _rescue_in(metadata: Mapping[str, str]) -> Rescue | None:
-    """compat(0.4.0): it records only the mark."""
+    """stored(0.4.0): its domains have only the mark, without the rescue's image and size."""
     if RESCUE_MARK not in metadata:
         return None
     return Rescue(image=metadata.get("rescue_image", "unknown"), disk_gb=int(metadata.get("rescue_disk_gb", FREE_GB)))

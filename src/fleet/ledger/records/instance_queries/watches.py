@@ -1,8 +1,7 @@
 """Finds the **watchers** of a tag: the instances whose rules or `require_*` tags refer to it.
 
 `rule_watches` has a row for each search of each watcher. It only narrows a read down; the stored request is the truth.
-compat(0.1.0): it writes no such rows, and leaves `instances.watches_listed` at 0. Every read here includes those
-instances, until the reconciler has listed them. A change of rules must therefore call `relist` or clear the flag.
+A change of rules must call `relist`.
 """
 
 import hashlib
@@ -19,7 +18,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, to_json
 from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.errors import InvalidRequest
-from fleet.model.lifecycle import InstanceState
 from fleet.model.neighbour_rules import NeighbourRules, Tag, matching_tags
 from fleet.model.rules import Node, parse_rules
 
@@ -29,18 +27,15 @@ _PARTS = ("placement_rules", "affinity", "metadata.affinity")
 _EXTRACTED = [f"JSON_EXTRACT(i.request, '$.{part}')" for part in _PARTS]
 RULES = f"JSON_ARRAY({', '.join(_EXTRACTED)}) AS rules"
 HAS_RULES = f"COALESCE({', '.join(_EXTRACTED)}) IS NOT NULL"
-_LIVE = ", ".join(f"'{state}'" for state in InstanceState if state is not InstanceState.DELETED)
-_UNLISTED = f"i.namespace = :namespace AND i.state IN ({_LIVE}) AND i.watches_listed = 0"
 _PLACED = f"""
     SELECT i.uuid, i.name, JSON_EXTRACT(i.request, '$.tags') AS tags, {RULES}, p.node_id, m.node_id AS incoming_id
     FROM {{source}} JOIN charges p ON p.instance_uuid = i.uuid AND p.role = 'primary'
         LEFT JOIN charges m ON m.instance_uuid = i.uuid AND m.role = 'incoming'
     WHERE i.state NOT IN ('deleting', 'deleted')
 """
-_LISTED_SOURCE = """(SELECT DISTINCT instance_uuid FROM rule_watches WHERE tag_digest IN :digests) w
+_WATCHERS = """(SELECT DISTINCT instance_uuid FROM rule_watches WHERE tag_digest IN :digests) w
     JOIN instances i ON i.uuid = w.instance_uuid"""
-LISTED_WATCHERS = Sql(f"{_PLACED.format(source=_LISTED_SOURCE)} [LIMIT :limit]")
-UNLISTED_WATCHERS = Sql(f"{_PLACED.format(source='instances i')} AND {_UNLISTED} AND {HAS_RULES} [LIMIT :limit]")
+WATCHERS = Sql(f"{_PLACED.format(source=_WATCHERS)} [LIMIT :limit]")
 ON_NODES = Sql(
     _PLACED.format(
         source="""(SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace AND node_id IN :nodes) c
@@ -48,13 +43,8 @@ ON_NODES = Sql(
     )
 )
 ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
-_HAS_UNLISTED = f"EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})"
-MAY_BE_WATCHED = Sql(f"SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests) OR {_HAS_UNLISTED}")
-# A row without a digest says that there are unlisted watchers.
-WATCHED = Sql(f"""
-    SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests
-    UNION ALL SELECT NULL, NULL FROM (SELECT 1) single_row WHERE {_HAS_UNLISTED}
-""")
+MAY_BE_WATCHED = Sql("SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests)")
+WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
 WATCHED_FROM = Sql("""
     SELECT DISTINCT w.tag_digest, c.node_id FROM rule_watches w JOIN charges c ON c.instance_uuid = w.instance_uuid
     WHERE w.tag_digest IN :digests AND c.node_id IN :nodes
@@ -63,11 +53,6 @@ INSERT = Insert("""
     INSERT INTO rule_watches (tag_digest, within_label, instance_uuid) VALUES (:tag_digest, :within_label, :uuid)
 """)
 DELETE = Sql("DELETE FROM rule_watches WHERE instance_uuid IN :uuids")
-MARK = Sql("UPDATE instances SET watches_listed = 1 WHERE uuid IN :uuids")
-TO_LIST = Sql(f"""
-    SELECT i.uuid FROM namespaces n JOIN instances i ON i.namespace = n.name
-    WHERE i.state IN ({_LIVE}) AND i.watches_listed = 0 LIMIT {ROWS_PER_STEP}
-""")
 LOCK = Sql(
     f"SELECT i.uuid, i.namespace, {RULES} FROM instances i WHERE i.uuid IN :uuids ORDER BY i.uuid {{for_update}}"
 )
@@ -99,18 +84,12 @@ class Watching:
         self._source = source
         self._namespace = namespace
         self._withins: dict[str, set[str | None]] = {}
-        self._unlisted: list[PlacedInstance] = []
-        for row in WATCHED.all(source, namespace=namespace, digests=digests(namespace, *tag_sets)):
-            if row["tag_digest"] is None:
-                self._unlisted = _placed(UNLISTED_WATCHERS.all(source, namespace=namespace, limit=None))
-            else:
-                self._withins.setdefault(row["tag_digest"], set()).add(row["within_label"] or None)
+        for row in WATCHED.all(source, digests=digests(namespace, *tag_sets)):
+            self._withins.setdefault(row["tag_digest"], set()).add(row["within_label"] or None)
 
     def withins(self, *tag_sets: Mapping[str, str]) -> set[str | None]:
         """Return the labels of the topologies that they look at, and None for their own node."""
-        listed = (self._withins.get(digest, ()) for digest in digests(self._namespace, *tag_sets))
-        searches = (search for watcher in self._unlisted if watcher.rules for search in watcher.rules.searches)
-        return {search.within for search in searches if any(map(search.matches, tag_sets))}.union(*listed)
+        return {within for digest in digests(self._namespace, *tag_sets) for within in self._withins.get(digest, ())}
 
     def are_near(self, questions: Sequence[tuple[Sequence[Mapping[str, str]], set[int]]]) -> list[bool]:
         """Say for each pair of tag sets and node ids whether a watcher of the tags is on one of the nodes."""
@@ -118,13 +97,10 @@ class Watching:
         places = defaultdict(set)
         for row in WATCHED_FROM.all(self._source, digests=self._withins, nodes=all_nodes):
             places[row["tag_digest"]].add(row["node_id"])
-        answers = []
-        for tag_sets, node_ids in questions:
-            listed = (places[digest] for digest in digests(self._namespace, *tag_sets))
-            watching = (watcher for watcher in self._unlisted if any(map(watcher.watches, tag_sets)))
-            unlisted = ({watcher.node_id, watcher.incoming_id} for watcher in watching)
-            answers.append(any(not node_ids.isdisjoint(found) for found in (*listed, *unlisted)))
-        return answers
+        return [
+            any(not node_ids.isdisjoint(places[digest]) for digest in digests(self._namespace, *tag_sets))
+            for tag_sets, node_ids in questions
+        ]
 
 
 def watchers(source: Source, namespace: str, tags: Mapping[str, str]) -> list[PlacedInstance]:
@@ -136,9 +112,7 @@ def possible_watchers(
     source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]], limit: int | None = None
 ) -> list[PlacedInstance]:
     """Return the watchers of any of the sets, and perhaps others. With `limit` or more of them, some may be missing."""
-    rows = LISTED_WATCHERS.all(source, digests=digests(namespace, *tag_sets), limit=limit)
-    rows += UNLISTED_WATCHERS.all(source, namespace=namespace, limit=limit)
-    return _placed(rows)
+    return _placed(WATCHERS.all(source, digests=digests(namespace, *tag_sets), limit=limit))
 
 
 def withins(source: Source, namespace: str, tags: Mapping[str, str]) -> set[str | None]:
@@ -170,19 +144,15 @@ def relist(conn: Connection, uuids: Iterable[str]) -> None:
     DELETE.into(batch, uuids=locked)
     for row in rows:
         insert(batch, row["uuid"], row["namespace"], rules_of(row["rules"]))
-    MARK.into(batch, uuids=locked)
     batch.send()
 
 
 def tidy(db: Database) -> bool:
-    """List some unlisted instances, and forget some deleted ones. Return whether more remain."""
-    unlisted = TO_LIST.scalars(db)
-    if unlisted:
-        db.unit(lambda conn: relist(conn, unlisted))
+    """Forget some deleted instances. Return whether more may remain."""
     deleted = OF_DELETED.scalars(db)
     if deleted:
         db.unit(lambda conn: DELETE.run(conn, uuids=deleted))
-    return ROWS_PER_STEP in {len(unlisted), len(deleted)}
+    return len(deleted) == ROWS_PER_STEP
 
 
 def rules_of(column: str) -> NeighbourRules | None:
@@ -202,7 +172,7 @@ def parse_column(column: str) -> tuple[tuple[Node, ...], AffinitySpec]:
     rules, given, given_in_metadata = json.loads(column)
     try:
         return parse_rules(rules), parse_affinity(given or given_in_metadata or {})
-    except InvalidRequest:  # stored by a newer release
+    except InvalidRequest:  # stored(0.1.0-preview): builds before it took any `metadata.affinity`
         return (), AffinitySpec()
 
 

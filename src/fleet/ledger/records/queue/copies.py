@@ -21,13 +21,6 @@ WITH_WAITING_DELETE = Sql(f"""
     SELECT instance_uuid FROM operations WHERE instance_uuid IN :instances AND state IN ('pending', 'running')
         AND kind = 'delete' AND INSTR(params, '{DestructiveParams.key("awaited_copies")}') > 0
 """)
-DELETED_UNRECORDED = Sql(f"""
-    SELECT i.uuid FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid
-    WHERE i.state IN ('running', 'stopped') AND c.id IS NULL AND (SELECT COUNT(*) FROM operations o
-        WHERE o.instance_uuid = i.uuid AND o.kind = 'delete' AND o.state = 'done'
-            AND INSTR(o.params, '{DestructiveParams.key("awaited_copies")}') > 0) > 0
-    LIMIT 100
-""")
 
 
 def forks_of(db: Database, source: str) -> list[str]:
@@ -47,8 +40,3 @@ def hold_up_delete(db: Database, source: str) -> bool:
 
 def with_waiting_delete(db: Database, instance_uuids: Sequence[str]) -> set[str]:
     return set(WITH_WAITING_DELETE.scalars(db, instances=instance_uuids)) if instance_uuids else set()
-
-
-def deleted_unrecorded(db: Database) -> list[str]:
-    """compat(0.3.0): return the instances that kept their state although their delete is done."""
-    return DELETED_UNRECORDED.scalars(db)

@@ -19,18 +19,16 @@ from fleet.model.operation import LeasedOperation
 from fleet.model.operation_params import MigrationParams
 from fleet.model.supply import Holding
 
-# One row for each open move of the instance, the oldest first.
 RESERVATION = Sql("""
     SELECT incoming.namespace, own.node_id AS source, incoming.node_id AS destination,
         COALESCE(here.storage <> '' AND here.storage = there.storage, 0) AS shares_default,
         own.disk_gb AS default_gb, own.holdings AS source_holdings, incoming.holdings AS destination_holdings,
-        incoming.operation_uuid AS named, o.uuid AS open_move
+        o.uuid AS holder
     FROM charges incoming JOIN charges own ON own.instance_uuid = incoming.instance_uuid AND own.role = 'primary'
     LEFT JOIN scheduler_node_capacity here ON here.node_id = own.node_id
     LEFT JOIN scheduler_node_capacity there ON there.node_id = incoming.node_id
-    LEFT JOIN operations o ON o.instance_uuid = incoming.instance_uuid AND o.kind IN ('migrate', 'evacuate')
-        AND o.finished_at IS NULL
-    WHERE incoming.instance_uuid = :instance AND incoming.role = 'incoming' ORDER BY o.created_at, o.uuid
+    LEFT JOIN operations o ON o.uuid = incoming.operation_uuid AND o.finished_at IS NULL
+    WHERE incoming.instance_uuid = :instance AND incoming.role = 'incoming'
 """)
 STORAGE = Sql("SELECT storage FROM scheduler_node_capacity WHERE node_id = :node_id")
 SENT_BEFORE = Sql("""
@@ -112,11 +110,9 @@ def durations(db: Database, node_ids: Collection[int] | None = None) -> list[tup
 
 def reservation(db: Database, instance_uuid: str) -> Reservation | None:
     """None: the instance is not moving."""
-    rows = RESERVATION.all(db, instance=instance_uuid)
-    if not rows:
+    row = RESERVATION.first(db, instance=instance_uuid)
+    if row is None:
         return None
-    open_moves = [row["open_move"] for row in rows if row["open_move"]]
-    row = rows[0]
     on_source = charges.holdings_of(row["source_holdings"])
     on_destination = charges.holdings_of(row["destination_holdings"])
     shared_pools = storage_pools.shared_pools(on_source, on_destination)
@@ -130,7 +126,7 @@ def reservation(db: Database, instance_uuid: str) -> Reservation | None:
         source_pools=_pools_of(on_source),
         destination_pools=_pools_of(on_destination),
         shared_pools=shared_pools,
-        holder=_holder(row["named"], open_moves),
+        holder=row["holder"],
         has_only_home_in_default=not row["default_gb"] and len(_pools_of(on_source)) > 1,
     )
 
@@ -138,18 +134,6 @@ def reservation(db: Database, instance_uuid: str) -> Reservation | None:
 def _pools_of(holdings: Sequence[Holding]) -> frozenset[str]:
     further = (storage_pools.pool_of(holding.name) for holding in holdings)
     return frozenset([DEFAULT_POOL, *filter(None, further)])
-
-
-def _holder(named: str | None, open_moves: Sequence[str]) -> str | None:
-    """Return the move that holds a reservation.
-
-    compat(0.1.0): it names no operation in the charge, and replaces a move when it fences the source. The holder is
-    then the newest open move: an instance has one reservation at a time, so an older move has settled and only
-    finishes its resize.
-    """
-    if named in open_moves:
-        return named
-    return open_moves[-1] if open_moves else None
 
 
 def storages_of(db: Database, node_id: int) -> dict[str, str]:

@@ -424,11 +424,8 @@ def _from_row(row: Record) -> DiskSnapshot:
 
 
 def _links_of(row: Record) -> dict[str, Link]:
-    """compat(0.4.0): it can complete a snapshot with full copies, and leave the links of an earlier attempt."""
-    column = json.loads(row["links"] or "{}")
-    if not column or (column["is_planned"] and row["state"] != DiskSnapshotState.CREATING):
-        return {}
-    return {name: Link(**link | {"sums": Content(**link["sums"])}) for name, link in column["disks"].items()}
+    links = json.loads(row["links"] or "{}")
+    return {name: Link(**link | {"sums": Content(**link["sums"])}) for name, link in links.items()}
 
 
 def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
@@ -436,9 +433,8 @@ def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     stored = {"disks": row["data_disks"], "contents": row.pop("data_contents"), "ids": row.pop("disk_ids")}
     if snapshot.pool != DEFAULT_POOL:
         stored["pool"] = snapshot.pool
-    links = {"disks": row["links"], "is_planned": snapshot.state is DiskSnapshotState.CREATING}
     return row | {
-        "links": to_json(links) if snapshot.links else None,
+        "links": to_json(row["links"]) if snapshot.links else None,
         "kept_disks": None if snapshot.kept_disks is None else to_json(snapshot.kept_disks),
         "kept_bytes": snapshot.stored_bytes,
         "sums_bytes": sum(link.sums.size_bytes for link in snapshot.links.values()),

@@ -29,14 +29,14 @@ def awaits_first_report(instance: InstanceView) -> bool:
 
 
 def domain_interfaces(instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
-    """compat(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
+    """stored(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
     has_settings = any(instance.request.get(name) for name in ("fixed_addresses", "interfaces", "identity"))
     is_current = has_settings or _has_version(instance, DERIVED_MACS_VERSION, is_new=is_new)
     return interfaces_of(instance.uuid, instance.request) if is_current else ()
 
 
 def has_gateway_routes(instance: InstanceView, *, is_new: bool) -> bool:
-    """compat(0.2.0): its guests get none. A seed must be the same on each node, because the guest may be reading it."""
+    """stored(0.2.0): its guests get none. A seed must be the same on each node, because the guest may be reading it."""
     if instance.request.get("interfaces"):
         return True
     if not instance.request.get("fixed_addresses"):
@@ -45,7 +45,7 @@ def has_gateway_routes(instance: InstanceView, *, is_new: bool) -> bool:
 
 
 def has_portable_seed(instance: InstanceView, *, is_new: bool) -> bool:
-    """compat(0.4.0): its guests have an earlier seed until their node reports that they have adopted this version."""
+    """stored(0.4.0): its guests have an earlier seed until their node reports that they have adopted this version."""
     if not (instance.request.get("interfaces") or instance.request.get("fixed_addresses")):
         return False
     return _has_version(instance, PORTABLE_SEED_VERSION, is_new=is_new)

@@ -117,14 +117,6 @@ def _queue_behind_copies(ctx: Context, instance: InstanceView, delete: NewOperat
     return AcceptedRequest(uuid, instance.shown_state, delete.uuid, (WAITS_FOR_COPY,))
 
 
-def record_finished(ctx: Context) -> None:
-    """compat(0.3.0): its code carries out a delete behind a copy, but leaves the state of the instance as it was."""
-    for uuid in copies.deleted_unrecorded(ctx.database):
-        deleting = InstanceChange(uuid=uuid, states=POWERED, to_state=InstanceState.DELETING)
-        deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
-        submit(ctx, Plan(changes=(deleting, deleted)))
-
-
 def require_deletable(db: Database, instance: InstanceView) -> None:
     """A delete may follow any operation, so its queue need not be read."""
     require_accepted(OperationKind.DELETE, Situation(db, instance))
