@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from itertools import cycle
 from pathlib import Path
 from typing import Any
@@ -18,6 +20,7 @@ from starlette.testclient import TestClient
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.backup import loading
 from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.checks import address_list
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
@@ -28,6 +31,8 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
+from fleet.services.audit import backups
+from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.base.wake import sweep_once
 from fleet.services.disk_snapshots.history import newest_ancestor
 from fleet.services.explaining.decisions import replay_last
@@ -38,6 +43,7 @@ from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import unpack
 from tests.compat.scenario import safekeeping
 from tests.compat.sql_script import load
+from tests.provision import MARIADB_DUMP, required
 from tests.servers import wait_until
 from tests.support.api.served import METRICS, clean_environment
 from tests.support.databases import time_travel
@@ -213,6 +219,44 @@ def test_responses_match_old_release(ledger: Ledger) -> None:
         ]
 
     assert not found, "\n".join(found)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    "script",
+    [
+        pytest.param(script, marks=() if script.stem[:5] in {"r0012", "r0035"} else pytest.mark.soak)
+        for script in baseline_files.matching("*-mariadb.sql")
+    ],
+    ids=lambda path: path.stem,
+)
+def test_old_backup_is_loaded_whole(
+    script: Path, mariadb_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = required(MARIADB_DUMP)
+    for name, value in program.environment().items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("PATH", str(program.path.parent), prepend=os.pathsep)
+    kept = json.loads(baseline_files.read(script.with_suffix(".json")))
+    lists = {path: kept[path] for path in ("/instances", "/instances?limit=1000", "/snapshots") if path in kept}
+    key = tmp_path / "admin.key"
+    key.write_text(kept["secrets"]["system"])
+    load(mariadb_url, baseline_files.read(script))
+    with closing(Database(mariadb_url)) as db:
+        backup = backups.write(db, tmp_path, admin_key_file=key, host="c1", now=datetime.now(UTC), keep=1)
+
+        backups.load(db, backup, key)
+
+        with api(mariadb_url, kept["at_us"], key.read_text()) as client:
+            found = [line for path, old in lists.items() for line in differences(old, client.get(path).json(), path)]
+        assert not found, "\n".join(found)
+        assert address_list.UNLISTED.all(db, after="", limit=1) == []
+
+        ended = discard_open_work(db, "test")  # the rest of `fleet ctl load-backup`
+
+        assert ended
+        assert rows(db, "SELECT kind FROM operations WHERE finished_at IS NULL AND kind <> 'delete'") == []
+        assert verify(db).differences == ()
 
 
 def test_old_keys_log_in_and_old_decisions_replay(ledger: Ledger) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from zipfile import ZipFile
 
 from fleet.ledger.backup import archive, dump, history
+from fleet.ledger.checks import address_list
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
@@ -70,6 +71,7 @@ def load(db: Database, path: Path, admin_key_file: Path) -> archive.Manifest:
             dump.load(db, stream)
     db.close()  # on Galera, the dump has replaced the record of the writer
     migrate.migrate(db)
+    address_list.complete(db)  # before an API hands out an address that an old guest relies on
     return manifest
 
 
