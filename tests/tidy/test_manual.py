@@ -22,7 +22,7 @@ LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]+))?\)")
 MENTION = re.compile(r"\b(docs/(?:tutorials|operator|explanation|reference|development|adr)/[\w/-]+\.md)(?:#([\w-]+))?")
 # Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
 COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
-COMPAT_MARK = re.compile(r"\bcompat\(([^)]*)\)")
+STORED_MARK = re.compile(r"(?<![\w.])stored\(([rv]?\d[^)]*)\)")  # no call of a function of that name
 FILLER_WORDS = {"a", "an", "and", "of", "the"}
 WORD_ENDING = re.compile(r"(e|es|s|ing|ion)$")
 
@@ -119,14 +119,14 @@ def test_only_the_table_of_releases_names_commits() -> None:
     refuse(f"{page}: {commit}" for page, text in prose.items() for commit in COMMIT.findall(text))
 
 
-def test_compat_marks_name_a_release() -> None:
+def test_stored_marks_name_a_release() -> None:
     _, table = text_of(UPGRADE_PAGE).split(RELEASE_TABLE)
     releases = re.findall(r"(?m)^\| (\d\S+) \|", table)
     sources = [path for path in files() if path.parts[0] in {"src", "daemons", "deploy"}]
-    marks = [(path, named) for path in sources for named in COMPAT_MARK.findall(text_of(path))]
+    marks = [(path, named) for path in sources for named in STORED_MARK.findall(text_of(path))]
 
     assert marks
-    refuse(f"{path}: compat({named}) must name one of {releases}" for path, named in marks if named not in releases)
+    refuse(f"{path}: stored({named}) must name one of {releases}" for path, named in marks if named not in releases)
 
 
 def test_changelog_has_the_version() -> None:
