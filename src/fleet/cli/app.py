@@ -23,7 +23,7 @@ from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, Cl
 from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
-from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
+from fleet.client import ApiTooOld, InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
 from fleet.client.credentials import URL_DEFAULT
 from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
@@ -304,6 +304,8 @@ def _in_terms_of_the_command(error: Exception) -> Exception:
         return Misused(
             error.message, f"give one with --key-file FILE, FLEET_KEY=… or FLEET_KEY_FILE=FILE; {error.hints[-1]}"
         )
+    if isinstance(error, ApiTooOld):
+        return CliRefusal({"code": "api_too_old", "detail": error.message}, hints=error.hints)
     if isinstance(error, InvalidArgument):
         return Misused(error.message, "\n".join(error.hints))
     return reworded(error) if isinstance(error, REFUSALS) else error

@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, unquote
 
 from fleet.cli.field_names import API_NAMES
 from fleet.cli.outcome import CliRefusal
-from fleet.client import ApiError, ApiTooOld, Remedy, UnexpectedResponse, WaitError, WaitTimeout
+from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
 from fleet.model.spelling import did_you_mean
 from fleet.model.timestamps import format_duration
 
@@ -59,16 +59,14 @@ FLAGS: Final = {
 }
 _OTHER_FIELD: Final = re.compile(r"(?<= )(?:max_cpus|max_memory_mb|huge_pages_mb)\b")  # in a conflict of two fields
 LISTABLE: Final = {"namespace", "node", "instance", "image", "network", "snapshot", "decision", "operation"}
-REFUSALS: Final = (ApiError, ApiTooOld, UnexpectedResponse, WaitError)
+REFUSALS: Final = (ApiError, UnexpectedResponse, WaitError)
 """The client's errors that `reworded` takes."""
 
 
-def reworded(error: ApiError | ApiTooOld | UnexpectedResponse | WaitError) -> CliRefusal:
+def reworded(error: ApiError | UnexpectedResponse | WaitError) -> CliRefusal:
     if isinstance(error, WaitError):
         code = "timeout" if isinstance(error, WaitTimeout) else "failed"
         return CliRefusal({"code": code, "detail": error.message}, hints=error.hints)
-    if isinstance(error, ApiTooOld):
-        return CliRefusal({"code": "api_too_old", "detail": error.message}, hints=error.hints)
     if isinstance(error, UnexpectedResponse):
         return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message}, hints=error.hints)
     if error.path == "/auth":
