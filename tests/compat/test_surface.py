@@ -14,6 +14,8 @@ from tests.compat.surface import REQUIRED, surface
 # lists the names that went, as `surface` spells them. A name includes its parts, such as a command's options, and the
 # schemas that only this name has used. A release empties this table.
 BREAKS: dict[str, tuple[str, ...]] = {
+    "`fleet ctl prepare-rollback`": ("fleet ctl prepare-rollback",),
+    "`fleet ctl check-rollback`": ("fleet ctl check-rollback #1",),
     "`GET /attention`": (
         "AttentionAnswer broken_networks",
         "AttentionAnswer broken_nodes",

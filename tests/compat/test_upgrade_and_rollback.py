@@ -86,7 +86,7 @@ def test_old_release_ends_its_operations_if_no_new_daemon_has_run(fleet: Install
     fleet.old_ctl("verify-ledger")
 
 
-@from_releases(SIXTH, FIFTH)
+@from_releases(SIXTH)  # earlier releases cannot read the file of a simulated node that this one has written
 def test_rollback_keeps_the_guests_and_snapshots_of_the_new_release(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()

@@ -68,7 +68,6 @@ def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, 
     execute(site.db, "UPDATE disk_snapshots SET state = 'ready' WHERE uuid = :uuid", uuid=uuid)
     noted = rows(site.db, RUNNING)[0]["uuid"]
     execute(site.db, "UPDATE instances SET request = JSON_SET(request, '$.notes', 'hi') WHERE uuid = :id", id=noted)
-    execute(site.db, "UPDATE instances SET guest = JSON_OBJECT('machine', 'q35') WHERE uuid = :id", id=noted)
     execute(site.db, "UPDATE images SET id = 'new' WHERE id = (SELECT MIN(id) FROM images WHERE removed_at IS NULL)")
     assert "missing or damaged" in json.dumps(site.ctl("check-rollback").json["unreadable"])
     folder = site.folder / "snapshots" / uuid
@@ -76,7 +75,10 @@ def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, 
     manifest = Manifest(format=3, snapshot=disk_snapshots.get(site.db, uuid), image=None)
     (folder / MANIFEST).write_text(manifest.model_dump_json())
 
-    assert [row["kind"] for row in site.ctl("check-rollback").json["unreadable"]] == kinds
+    unreadable = site.ctl("check-rollback").json["unreadable"]
+
+    assert [row["kind"] for row in unreadable if row["kind"] != "node"] == kinds
+    assert ("sim-a" in [row["name"] for row in unreadable]) == (ledger_format < LAST_FORMAT)
 
 
 def test_each_stored_form_names_the_first_release_that_reads_it():

@@ -6,6 +6,7 @@ A release is known here by the ledger format that it writes.
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.ledger.upgrades.changes import RowChange
@@ -28,7 +29,7 @@ REQUEST_FIELDS: Final = {
 }
 MANIFEST_FORMATS: Final = {1: "r0017", 2: "r0022", 3: "r0035", 4: "r0035"}
 TODAYS_GUESTS_SINCE: Final = "r0035"  # stored(0.4.0): it knows neither today's seeds nor today's filters
-SIMULATED_NODES_SINCE: Final = "r0027"  # stored(0.3.0): it refuses the newer fields in such a node's file
+SIMULATED_NODES_SINCE: Final = "r0035"  # stored(0.4.0): it refuses the newer fields in such a node's file
 SAFEGUARDS_SINCE: Final = "r0027"  # stored(0.3.0): it lacks the rules of docs/adr/0045, and those of Galera
 
 
@@ -44,6 +45,11 @@ def unreadable(
     if ledger_format < SAFEGUARDS_SINCE and db.is_galera():
         problem = "the earlier release cannot enforce one writer; go back to a single server first"
         yield Unreadable("database", "Galera", problem)
+    if changed and ledger_format < SIMULATED_NODES_SINCE:
+        problem = "the earlier release cannot read the file of its simulated guests once this release has written it"
+        for node in observed_domains.nodes(db):
+            if node.backend == "simulated":
+                yield Unreadable("node", node.name, problem)
     for row in changed:
         if row.difference is Difference.REMOVED:
             continue
@@ -67,9 +73,6 @@ def _problems_of_instance(db: Database, row: RowChange, ledger_format: str) -> I
     unknown = ", ".join(sorted(newer_fields.intersection(instance.request)))
     if unknown:
         yield f"the earlier release does not know {unknown}; the guest runs on, but a rebuild may skip it"
-    is_simulated = instance.node is not None and not instance.guest and not instance.external
-    if is_simulated and ledger_format < SIMULATED_NODES_SINCE:
-        yield f"if node {instance.node} is simulated, the earlier release cannot read the file with its guests"
     if row.difference is Difference.ADDED:
         if instance.guest and ledger_format < TODAYS_GUESTS_SINCE:
             yield "a newer worker has made its guest; a move or a fork can change its network or its firmware"
