@@ -122,7 +122,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         worker = WorkerContext(
             settings=settings,
             control=control,
-            store=store_access(settings, control, node),
+            store=store_access(control),
             hypervisor_of=drivers,
             heartbeat=heartbeat,
             owner=daemon.holder,

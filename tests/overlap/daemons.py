@@ -92,9 +92,8 @@ class NodeCalls:
 class Store:
     """What `StoreOverApi` and the routes of the transfers do together."""
 
-    def __init__(self, node: "Node", control: NodeCalls) -> None:
+    def __init__(self, node: "Node") -> None:
         self._node = node
-        self.control = control
 
     def write_piece(self, upload, offset, piece):
         self._repeatable("store.piece", lambda store: store.write_piece(upload, offset, piece))
@@ -198,7 +197,7 @@ class Node:
         self.worker = WorkerContext(
             settings=self.world.ctx.settings,
             control=self._control,
-            store=Store(self, self._control),
+            store=Store(self),
             hypervisor_of=lambda _: self._driver,
             heartbeat=Heartbeat(self._control),
             owner=self.name,

@@ -211,7 +211,7 @@ def check_access(settings: Settings) -> None:
 
 
 def check_api_url(settings: Settings) -> None:
-    if not all(map(is_http_url, settings.api_urls)):
+    if not all(map(_is_http_url, settings.api_urls)):
         raise _invalid(settings, "API_URL", "must be URLs like https://10.0.0.1:13000, separated by commas")
     if settings.api_ca_file:
         try:
@@ -224,7 +224,7 @@ def _invalid(settings: Settings, key: str, reason: str) -> ConfigError:
     return ConfigError([ConfigProblem(key, reason, settings.origins.get(key, str(settings.path)))])
 
 
-def is_http_url(url: str) -> bool:
+def _is_http_url(url: str) -> bool:
     with suppress(ValueError):
         parts = urlsplit(url)
         has_address = bool(parts.hostname) and parts.port != 0

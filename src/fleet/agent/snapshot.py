@@ -1,7 +1,6 @@
 """Taking a disk snapshot: stream the disks to the store, end the hypervisor's job, and have the files read back."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
@@ -25,7 +24,6 @@ _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    attempt = OperationAttempt(replace(attempt.worker, control=attempt.store.control), attempt.leased)
     attempt.require_storage()
     if attempt.leased.attempts > 1:
         with logged_errors(_log, "snapshot.copy_left", instance_id=attempt.instance_uuid, node=attempt.leased.node):

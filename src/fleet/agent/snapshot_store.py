@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 from urllib.parse import urlencode
 
-from fleet.agent.api_client import NodeApiClient, is_http_url
-from fleet.config import Settings
+from fleet.agent.api_client import NodeApiClient
 from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
 from fleet.model.errors import ApiUnavailable, Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
@@ -21,10 +20,6 @@ from fleet.services.operations.snapshots.snapshot_transfers import open_variable
 
 
 class StoreAccess(Protocol):
-    @property
-    def control(self) -> ControlPlane:
-        """Runs node calls in a process that has the store."""
-
     def write_piece(self, upload: PartUpload, offset: int, piece: bytes) -> None:
         """Raises the errors of a node call, so that the caller can repeat it after an outage."""
 
@@ -105,12 +100,8 @@ class StoreOnThisHost:
         return read_range(self.control, lease, disk_name=disk_name, file_id=file_id, span=span)
 
 
-def store_access(settings: Settings, control: ControlPlane, node: str) -> StoreAccess:
-    """`node` is empty for a worker of several nodes."""
+def store_access(control: ControlPlane) -> StoreAccess:
     if isinstance(control, NodeApiClient):
         return StoreOverApi(control)
-    # A worker that has DATABASE_URL starts with any API_URL.
-    if node and settings.node_token_file and settings.api_urls and all(map(is_http_url, settings.api_urls)):
-        return StoreOverApi(NodeApiClient(settings))
     assert isinstance(control, NodeScope)
     return StoreOnThisHost(control)
