@@ -15,6 +15,7 @@ from fleet.agent.api_client import check_api_url
 from fleet.config import Settings
 from fleet.config.fence_file import read_fence_file
 from fleet.config.notify_file import read_notify_file
+from fleet.ledger.records.control_plane import pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
 from fleet.model.fence_devices import FenceDevice
@@ -67,6 +68,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         )
     if not daemon.wait_for_database(db):  # do not wait for Redis: most tasks work without it
         return DONE
+    if not daemon.once and not daemon.wait_for("the database", partial(pauses.end, db)):
+        return DONE
     leadership = Leadership(db, daemon.holder)
     own_device = daemon.prepared.get(settings.node_name)
 
@@ -100,11 +103,17 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         lambda: record_eviction(db, client),
         scheduling=scheduling,
         steady_seconds=watch.steady_seconds,
+        awaits_nodes=not daemon.once,
     )
+
+    def lease_for_tasks() -> LeaderLease | None:
+        """A task would find no destination among the nodes that have not returned from a pause."""
+        return None if reconciler.awaits_nodes else leadership.lease
+
     try:
         if daemon.once:
             return _once(reconciler)
-        runner.start(context, current_lease, daemon.stop)
+        runner.start(context, lease_for_tasks, daemon.stop)
         if settings.api_urls:
             threading.Thread(target=watch.run, args=(current_lease, daemon.stop), name="services", daemon=True).start()
         blocklist = blocklist_of(settings)
