@@ -70,7 +70,7 @@ def node_summary(node: Mapping[str, Any], instances: Sequence[Mapping[str, Any]]
         "networks": ", ".join(worker.get("networks", ())),
         **{name: node[name] for name in _SETTINGS},
         "labels": " ".join(f"{key}={value}" for key, value in node["labels"].items()),
-        "release": worker.get("version"),
+        "release": node["release"],
         "last_sample": _written(node["sample_age_seconds"], lambda age: f"{values.duration(age)} ago") or "none",
         "not_measured": node["failed_collectors"],
     }

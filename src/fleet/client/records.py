@@ -427,6 +427,7 @@ class Node(Record):
     mig_instances: list[dict[str, Any]]
     host: dict[str, Any] | None = None
     worker: dict[str, Any] | None
+    release: str | None
     ranks_last_until: datetime | None
     return_state: str | None = None
     pressed_for: list[str]

@@ -294,6 +294,7 @@ def test_resources_daemon_publishes_with_either_credential(
     node = admin.get(f"/nodes/{pair.node}").json()
     assert (node["state"], node["metrics"]["queue_waiting"]) == ("error", 1)  # the probe of BLOBS_PATH has failed
     assert card in [one["uuid"] for one in node["gpus"]]
+    assert node["release"] == (None if has_database else RELEASE)
 
 
 def test_ctl_prints_redis_rules(fleet: Callable[..., Ended], served: Served, pair: Pair, tmp_path: Path) -> None:

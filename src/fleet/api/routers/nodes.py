@@ -147,6 +147,10 @@ class NodeAnswer(ResponseModel):
     mig_instances: list[SliceAnswer]
     host: HostAnswer
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
+    release: str | None = source(
+        "daemon_release",
+        description="that of its daemons' latest call, or `0.5.0 or earlier`; null if they never called the API",
+    )
     ranks_last_until: Timestamp | None = Field(description="set after a create failed on this node")
     return_state: ReturnState | None = Field(description="set while AUTO_RETURN brings the fenced node back")
     pressed_for: list[str] = Field(description="`cpu` or `memory` while the node is under pressure")

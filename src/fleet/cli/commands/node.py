@@ -44,7 +44,7 @@ RESOURCE_FIELDS: Final = (
 )
 MEASURED: Final = (
     *("host", "metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
-    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block", "return_state"),
+    *("gpus", "mig_instances", "worker", "release", "ranks_last_until", "pressed_for", "block", "return_state"),
     *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {

@@ -55,7 +55,7 @@ UPDATE = Sql(f"UPDATE nodes SET {each('# = :#', DEFAULTS)}, updated_at = {{now}}
 REVIVE = Sql("""
     UPDATE nodes SET state = 'created', scheduling = 'enabled', auto_cordoned = 0, token_digest = '', worker = NULL,
         create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now},
-        return_state = NULL, failed_at = NULL, has_failed_twice = 0
+        return_state = NULL, failed_at = NULL, has_failed_twice = 0, daemon_release = NULL, refused_at = NULL
     WHERE id = :id AND state = 'deleted'
 """)
 REINSTATE = Sql("""
@@ -90,7 +90,7 @@ STATUS = Sql("SELECT state, scheduling, consecutive_failures, ranks_last_until F
 _SELECT = f"""
     SELECT n.id AS node_id, n.name, {each("n.#", DEFAULTS)}, n.state, n.scheduling, n.registered_at, n.worker,
         CASE WHEN n.ranks_last_until > {{now}} THEN n.ranks_last_until END AS ranks_last_until,
-        CASE WHEN n.auto_cordoned THEN n.return_state END AS return_state,
+        CASE WHEN n.auto_cordoned THEN n.return_state END AS return_state, n.daemon_release,
         m.metrics, m.failed, m.sample_at, ({{now}} - m.sample_at) / 1e6 AS sample_age_seconds
 """
 _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :limit"
@@ -143,6 +143,7 @@ class NodeView:
     worker: Mapping[str, Any] | None = None  # the worker's report on its hypervisor
     ranks_last_until_us: int | None = None
     return_state: ReturnState | None = None
+    daemon_release: str | None = None  # see `releases.py`
 
     def sign_of_life_seconds(self, max_age_seconds: int) -> int:
         """Return the age up to which its sample shows that it lives. Only the reconciler can judge a short silence."""

@@ -70,6 +70,7 @@ const details = (node) =>
     "Saved by KSM": amount(node.metrics.memory_ksm_saved_mb, "memory_mb"),
     "Memory shortfall": amount(node.memory_shortfall_mb, "memory_mb"),
     Networks: node.worker?.networks.join(", "),
+    Release: node.release,
     Worker: node.worker?.version,
     Features: featureList(node.worker?.features),
     "Last sample": sampleAge(node),
