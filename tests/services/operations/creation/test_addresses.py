@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.cli import app
-from fleet.cli.commands import ctl
+from fleet.cli.commands import ledger_upgrade
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses
@@ -146,7 +146,7 @@ def test_deleted_instance_keeps_its_address_while_its_lost_node_may_run_it(db, c
 def test_upgrade_warns_of_duplicates_and_succeeds(db, ctx, monkeypatch, capsys):
     for made in (created(ctx, name="web"), created(ctx, name="db")):
         report(ctx, made.uuid, OLD_REPORT)
-    monkeypatch.setattr(ctl, "open_database", lambda _config, **_: nullcontext(db))
+    monkeypatch.setattr(ledger_upgrade, "open_database", lambda _config, **_: nullcontext(db))
 
     assert app.run(["ctl", "migrate-db"]) == 0
 
