@@ -18,8 +18,6 @@ FLAGS: Final = (
     "is_nearly_full",
     "has_declared_total",
     "has_undeletable",
-    "has_data_pool",
-    "has_mirrored_disks",
 )
 
 
