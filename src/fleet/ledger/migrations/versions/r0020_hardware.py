@@ -15,5 +15,5 @@ def upgrade() -> None:
         for name in COLUMNS:
             op.add_column(table, Column(name, BigInteger, nullable=False, server_default="0"))
 
-    with op.batch_alter_table("node_resources") as table:
-        table.alter_column("part", type_=String(512), existing_nullable=False)
+    with op.batch_alter_table("node_resources") as resources:
+        resources.alter_column("part", type_=String(512), existing_nullable=False)
