@@ -29,6 +29,7 @@ from fleet.ledger.nodes import abilities, outages
 from fleet.ledger.records import instances as instance_records
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules
+from fleet.model.features import Feature
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.audit import backups
@@ -62,8 +63,15 @@ CHANGED = {
     r"/decisions/\S+ record remedies \d+ text": "reworded; the change and its result are compared",
     r"/admin/config/\w+ meaning": "the help text was reworded",
     "/admin/config items": "has more keys; each old one is asked for by itself",
+    r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
+    r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",
+    r"/attention (?!conditions|unknown)\w+": "0.6.0 lists only conditions",
+    r"/nodes.* worker (evacuates|forks|resizes|updates)": "every worker of a release can do these",
+    r"/top busiest \d+ (?!cpu_use)\w+": "equally busy guests come in any order; the loads are compared",
 }
 """Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""
+# A node call that only the workers of earlier releases made.
+REMOVED_ROUTES = {f"{method} /nodes/{{name}}/operations/{{uuid}}/snapshot/{{part}}" for method in ("GET", "PUT")}
 OPEN_WORK = """
     SELECT kind FROM operations JOIN nodes ON nodes.id = node_id WHERE finished_at IS NULL AND backend = 'simulated'
         AND nodes.state <> 'missing'
@@ -176,7 +184,12 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
     if any(re.fullmatch(pattern, at) for pattern in CHANGED):
         return
     if at == "/auth/permissions routes":
-        yield from (f"{at}: {route} is gone" for route in old if route not in new)
+        yield from (f"{at}: {route} is gone" for route in old if route not in {*new, *REMOVED_ROUTES})
+    elif re.fullmatch(r"(/admin/snapshot nodes \d+|/nodes.* worker) features", at):
+        if {name for name in old if name in set(Feature)} != set(new):  # the others described a release
+            yield f"{at}: {old!r} became {new!r}"
+    elif re.fullmatch(r"\S+/events items", at):
+        yield from differences(without_idle_features(old), without_idle_features(new), f"{at} kept")
     elif re.fullmatch(r"/placements/survival items \d+", at):
         yield from differences_of_loss(old, new, at)
     elif isinstance(old, dict) and isinstance(new, dict):
@@ -187,6 +200,13 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
             yield from differences(one, other, f"{at} {place}")
     elif old != new:
         yield f"{at}: {old!r} became {new!r}"
+
+
+def without_idle_features(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """A replay skips the stage `features` if it has dropped no node, and the request needed only a release."""
+    return [
+        event for event in events if event["message"] != "schedule at stage features" or event["payload"]["dropped"]
+    ]
 
 
 def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> Iterator[str]:

@@ -133,7 +133,7 @@ def definition_from(
     if saved is not None and saved.had_tpm:
         overrides["had_tpm"] = True
     if "identity" in instance.request and not snapshot.is_imported:  # a recreated guest is the same machine
-        saved_version = saved.board_version if saved else FIRST_BOARD_VERSION  # compat(0.4.0): it saves no settings
+        saved_version = saved.board_version if saved else FIRST_BOARD_VERSION  # stored(0.4.0): it saved no settings
         overrides["board_version"] = board_version_of(instance.guest, at_create=saved_version)
     definition = definition_of(operation, instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
     only_disks = operation.leased.only_disks
