@@ -149,7 +149,6 @@ class Host(HostCopies, HostFirmware, HostMigrations):
     def abilities(self):
         return Abilities(
             version="9.0.0",
-            announces_stop=True,
             machines=(MACHINE,),
             networks=("lan", "dmz"),
             landing=MigrationEndpoint(uri=self.uri),

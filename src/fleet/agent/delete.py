@@ -2,7 +2,6 @@
 
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.operation import WorkResult
 from fleet.services.operations.deletion import delete
@@ -17,7 +16,6 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(delete.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
-    job = job or delete.DeleteJob([DEFAULT_POOL], data_disks=[])
     try:
         has_domain = safeguard.require_current(attempt)
         _require_storage(attempt)
@@ -25,7 +23,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.fault("worker_before_hypervisor_delete")
         kept = attempt.driver.delete_adopted_disks(uuid) if leased.deletes_adopted_disks else {}
         keeps_disks = leased.keeps_disks or bool(kept)
-        if not keeps_disks and job.data_disks is not None:
+        if not keeps_disks:
             paths = safeguard.keep_unlisted(attempt, job.pools, job.data_disks)
             kept = dict.fromkeys(paths, "the ledger does not list it")
         attempt.driver.delete(uuid, keep_disks=keeps_disks, pools=job.pools)

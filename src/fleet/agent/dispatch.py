@@ -45,7 +45,6 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
         owner=worker.owner,
         seconds=worker.heartbeat.seconds,
         node=worker.node,
-        kinds=list(_HANDLERS),
         room=room,
     )
     if begun is None:

@@ -235,7 +235,6 @@ class Abilities:
     emulated: bool = False  # it has no KVM
     uefi_code: str = ""  # the path of its UEFI firmware, if it has one
     secure_code: str = ""  # likewise, with Secure Boot
-    announces_stop: bool = False  # compat(0.1.0): its nodes do not, so they are never fenced automatically
     landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
     no_migration: str = ""  # the reason for that
 

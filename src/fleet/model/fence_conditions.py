@@ -32,7 +32,6 @@ class FenceReason(StrEnum):
     CORDONED = "cordoned"
     DRAINING = "draining"
     CLEAN_STOP = "clean_stop"
-    OLD_WORKER = "old_worker"  # compat(0.1.0)
     BLOCKED = "blocked"
     FAILED_BEFORE = "failed_before"
     TOO_MANY_MISSING = "too_many_missing"
@@ -55,7 +54,6 @@ class FenceRefusal(NamedTuple):
     detail: str
 
 
-OLD_WORKER: Final = FenceRefusal(FenceReason.OLD_WORKER, "the node's release cannot announce a clean stop")
 OWN_HOST: Final = FenceRefusal(FenceReason.OWN_HOST, "the leading reconciler runs there, and no other one takes over")
 
 
@@ -69,7 +67,6 @@ class Outage:
     sample_at: int
     read_at: int
     has_announced_stop: bool
-    has_old_worker: bool  # compat(0.1.0): its daemons cannot announce a stop
     heard_at: int  # the last sign of its worker while it was missing or fenced, or 0
     holds_lease: bool  # on an operation
     fencings: Sequence[Fencing]  # those that ended as done or failed in this outage, oldest first
@@ -201,7 +198,7 @@ class NodeFindings:
 
 
 def lasting_refusal(
-    device: FenceDevice | None, scheduling: Scheduling, *, has_old_worker: bool, is_proven_off: bool = False
+    device: FenceDevice | None, scheduling: Scheduling, *, is_proven_off: bool = False
 ) -> FenceRefusal | None:
     """Return the first objection that is known before an outage, apart from the guests."""
     if device is None:
@@ -212,8 +209,6 @@ def lasting_refusal(
         return FenceRefusal(FenceReason.CORDONED, "the node is cordoned")
     if scheduling is Scheduling.DRAINING:
         return FenceRefusal(FenceReason.DRAINING, "the node is draining")
-    if has_old_worker:
-        return OLD_WORKER
     return None
 
 
@@ -255,9 +250,7 @@ def refusal(
     If the node `is_off` already, a fencing harms no guest.
     """
     may_run = not findings.stays_off
-    lasting = lasting_refusal(
-        device, outage.scheduling, has_old_worker=outage.has_old_worker and may_run, is_proven_off=outage.is_proven_off
-    )
+    lasting = lasting_refusal(device, outage.scheduling, is_proven_off=outage.is_proven_off)
     if lasting:
         return lasting
     failures = outage.failures

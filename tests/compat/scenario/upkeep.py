@@ -19,8 +19,6 @@ ABILITIES = {
     "version": "9.0.0",
     "networks": ["lan", "trunk-20"],
     "features": list(Feature),
-    "updates": True,
-    "announces_stop": True,
     "landing": {
         "uri": "qemu+tls://cut-off.example.org/system",
         "guests": "/var/lib/sf/instances",

@@ -224,8 +224,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "landing": None,
         "no_migration": "",
     }
-    able = {"announces_stop": False}
-    assert node.worker == {"version": "libvirt 9", **able, **offered}
+    assert node.worker == {"version": "libvirt 9", **offered}
 
     def silent(_self: object, _uuid: str) -> GuestInfo:
         raise HypervisorError(Fault.TIMED_OUT, "no answer")

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -23,7 +24,7 @@ from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
-from fleet.ledger.records import events
+from fleet.ledger.records import events, operations
 from fleet.model.domain import MigrationEndpoint, StopCause
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, Forbidden, InvalidRequest, OperationLeaseLost
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -38,7 +39,6 @@ from fleet.services.inventory import node_tokens
 from fleet.services.operations.changes import resize
 from fleet.services.operations.creation import create, fork
 from fleet.services.operations.deletion import clean, delete
-from fleet.services.operations.engine import held_operation
 from fleet.services.operations.engine.begin import lease_and_begin
 from fleet.services.operations.engine.held_operation import Lease
 from fleet.services.operations.moves import migrate
@@ -60,8 +60,8 @@ def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig
         yield made
 
 
-def take(node: AsNode, uuid: str, kinds=tuple(OperationKind)) -> LeasedOperation:
-    return node.call(held_operation.take, uuid, "test", 600, node.scope.node, kinds)
+def take(node: AsNode, uuid: str) -> LeasedOperation:
+    return operations.lease(node.scope.db, uuid, "test", 600, node=node.scope.node)
 
 
 def moving(rig: Rig) -> tuple[str, str, AsNode, AsNode]:
@@ -74,10 +74,11 @@ def moving(rig: Rig) -> tuple[str, str, AsNode, AsNode]:
 
 def test_lease_serves_only_its_node_and_its_kind(rig: Rig) -> None:
     created, own, other = rig.create(placement={"node": "n1"}), rig.as_node("n1"), rig.as_node("n2")
-    assert take(other, created.operation_id) is None
+    lease_as_other = partial(other.call, lease_and_begin, created.operation_id, owner="test", seconds=60, room=None)
+    assert lease_as_other(node="n2") is None
     for node in ("n1", ""):
         with pytest.raises(Forbidden):
-            other.call(held_operation.take, created.operation_id, "test", 60, node, ["create"])
+            lease_as_other(node=node)
     with pytest.raises(OperationLeaseLost):
         own.call(create.begin, Lease(created.operation_id, 0))
     leased = take(own, created.operation_id)
@@ -114,9 +115,9 @@ def test_reports_reach_only_own_guests(rig: Rig) -> None:
     with pytest.raises(Forbidden):
         other.call(guests.listing, "n1")
     with pytest.raises(Forbidden):
-        other.call(guests.report_worker, "n1", Abilities(version="1"))
+        guests.report_worker(other.scope, "n1", Abilities(version="1"))
     with pytest.raises(InvalidRequest, match="NODE_MIGRATION_URI"):
-        own.call(guests.report_worker, "n1", Abilities(version="1", landing=MigrationEndpoint(uri="qemu+ext:///a")))
+        guests.report_worker(own.scope, "n1", Abilities(version="1", landing=MigrationEndpoint(uri="qemu+ext:///a")))
     with pytest.raises(InvalidRequest, match="larger than the whole node"):
         own.call(resize.follow, before.node_id, uuid, "", as_of, GuestSizes(small, huge))
     with pytest.raises(InvalidRequest, match="no larger than its pool"):
@@ -137,10 +138,10 @@ def test_migration_needs_both_nodes(rig: Rig) -> None:
                 (migrate.source_restarted, ""),
                 (sleep.restored, None),
             ],
-            [migrate.prepared],
+            [migrate.prepared, []],
         ),
-        (source, [*skips, (migrate.prepared,)], [migrate.sent]),
-        (destination, [(migrate.abort, ""), (migrate.prepared,)], [migrate.arrived, None]),
+        (source, [*skips, (migrate.prepared, [])], [migrate.sent]),
+        (destination, [(migrate.abort, ""), (migrate.prepared, [])], [migrate.arrived, None]),
     ):
         leased = take(node, operation)
         for call, *arguments in forbidden:
@@ -175,13 +176,6 @@ def test_only_events_of_the_node_have_its_paths(rig: Rig) -> None:
         node.call(call, take(node, created.operation_id), kept)
         assert "/srv" not in str(events.listing(rig.db, "instance", created.uuid))
         assert f"/srv/{kind}" in str(events.listing(rig.db, "node", "n1"))
-
-
-def test_unknown_kind_waits_for_upgrade(rig: Rig) -> None:
-    created = rig.create()
-    assert take(rig.as_node(created.node), created.operation_id, ["delete"]) is None
-    operation = rig.operation(created.operation_id)
-    assert (operation.state, operation.attempts) == (OperationState.PENDING, 0)
 
 
 class LosesReplies(AsNode):

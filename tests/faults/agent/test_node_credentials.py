@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from fleet.hypervisor.contract import Abilities, GuestInfo
-from fleet.ledger.records import events
+from fleet.ledger.records import events, operations
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import InvalidRequest
@@ -19,7 +19,6 @@ from fleet.services.audit import domain_audit
 from fleet.services.inventory import sample_calls
 from fleet.services.operations.changes import resize
 from fleet.services.operations.creation import create
-from fleet.services.operations.engine import held_operation
 from fleet.services.operations.moves.migration_requests import Migrating, migrate_instance
 from fleet.services.operations.node import guests
 from tests.servers import HOST
@@ -38,7 +37,7 @@ def test_false_reports_leave_guest_movable(rig):
     uuid, node = running(rig).uuid, rig.as_node("n1")
     node_id = node.scope.node_id
     huge = METRICS | dict.fromkeys(("cpu_schedulable", "memory_max", "disk_total_gb", "cpu_load_1"), FIGURE_MAX)
-    node.call(sample_calls.publish, {node_id: sample_calls.SampleReport(SampleIn("n1", huge), {})})
+    node.call(sample_calls.publish, {node_id: sample_calls.SampleReport(SampleIn("n1", huge), {})}, follows_pace=False)
     node.call(guests.report_facts, node_id, uuid, GuestInfo(machine="q" * 2000))
     for size in (Size(0, 512, 1), Size(CPUS_MAX + 1, 512, 1)):
         with pytest.raises(InvalidRequest):
@@ -48,7 +47,7 @@ def test_false_reports_leave_guest_movable(rig):
         {"landing": MigrationEndpoint(uri="qemu+tls://n1/system?pkipath=/a;b=1")},
     ):
         with pytest.raises(InvalidRequest):
-            node.call(guests.report_worker, "n1", Abilities(version="1", **fields))
+            guests.report_worker(node.scope, "n1", Abilities(version="1", **fields))
 
     assert isinstance(migrate_instance(rig.context, rig.instance(uuid), "n2"), Migrating)
     assert rig.differences() == []
@@ -70,7 +69,7 @@ def test_only_real_addresses_of_a_guest_are_stored(rig):
 def test_long_preflight_report_is_cut_and_the_create_still_moves(rig):
     created = rig.create()
     node = rig.as_node(created.node)
-    leased = node.call(held_operation.take, created.operation_id, "test", 600, created.node, ["create"])
+    leased = operations.lease(rig.db, created.operation_id, "test", 600)
     preflight = {"error": "e" * 100_000, "gpus": ["GPU"] * 10_000, "n" * 100_000: 1, "free_gb": 3}
 
     assert node.call(create.decline, leased, "node_unreadable", preflight)
@@ -81,14 +80,12 @@ def test_long_preflight_report_is_cut_and_the_create_still_moves(rig):
 
 
 @pytest.mark.system
-def test_worker_with_only_database_works_and_logs_how_to_switch(rig):
+def test_simulated_worker_works_with_only_the_database(rig):
     created = rig.create(placement={"node": "n1"})
 
     assert rig.start("worker", "--once", more={"FLEET_NODE_NAME": "n1"}).wait(WAIT_SECONDS_MAX) == 0, rig.logs()
 
     assert rig.instance(created.uuid).state is InstanceState.RUNNING
-    [line] = [line for line in rig.logs().splitlines() if "node.uses_database" in line]
-    assert all(word in line for word in ("API_URL", "NODE_TOKEN_FILE", "fleet node token"))
 
 
 @pytest.mark.system

@@ -27,7 +27,7 @@ MAX_AGE_SECONDS = 120
 @pytest.fixture
 def node_id(db):
     made = fleet_setup.node(db, "a", cpus=8)
-    node_registry.report_worker(db, "a", {"version": "1", "announces_stop": True})
+    node_registry.report_worker(db, "a", {"version": "1"})
     return made
 
 

@@ -16,7 +16,7 @@ LAST_SAMPLE_SECONDS = 600
 @pytest.fixture(autouse=True)
 def silent_node(db):
     fleet_setup.register(db, "a")
-    node_registry.report_worker(db, "a", {"version": "1", "announces_stop": True})
+    node_registry.report_worker(db, "a", {"version": "1"})
     with time_travel.ago(db, LAST_SAMPLE_SECONDS):
         sample(db)
 

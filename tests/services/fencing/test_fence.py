@@ -114,7 +114,6 @@ OBJECTIONS = {
     "cordoned": ("cordoned", lambda site: site.schedule("cordoned", "n1")),
     "draining": ("draining", lambda site: site.schedule("draining", "n1")),
     "clean stop": ("clean_stop", lambda site: site.as_node("n1").call(sample_calls.announce_stop, "n1")),
-    "old worker": ("old_worker", lambda site: node_registry.report_worker(site.db, "n1", {"announces_stop": False})),
     "worker answers": ("worker_answers", lambda site: site.give_workers(Mock(return_value={}))),
     "malformed answer": ("worker_answers", lambda site: site.give_workers(Mock(side_effect=WorkerUnavailable("")))),
     "redis fails": ("queue_error", redis_fails),
@@ -132,7 +131,6 @@ OBJECTIONS = {
 }
 ENDED_BY_OFF = {
     "clean_stop",
-    "old_worker",
     "guest_cannot_restart",
     "no_guest",
     "other_evacuation",

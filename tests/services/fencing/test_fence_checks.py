@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.ledger.nodes import fence_tests, node_registry, outages
+from fleet.ledger.nodes import fence_tests, outages
 from fleet.ledger.records import instances
 from fleet.model.domain import StopCause
 from fleet.model.errors import WorkerSilent
@@ -58,7 +58,6 @@ def silence_majority(site):
 
 CAUSES = {
     "clean_stop": stop_daemons,
-    "old_worker": lambda site: node_registry.report_worker(site.db, "n1", {"announces_stop": False}),
     "too_many_missing": silence_majority,
     "hourly_limit": use_up_the_limit,
     "other_evacuation": lambda site: site.evacuate("n4"),

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import unblocking as node_side
-from fleet.ledger.nodes import blocks, outages
+from fleet.ledger.nodes import blocks
 from fleet.ledger.records.control_plane import leases
 from fleet.model.fence_conditions import cannot_restart
 from fleet.services.audit import after_backup
@@ -221,8 +221,7 @@ def test_thread_advances_only_under_the_lease(site):
 
 
 @pytest.mark.parametrize("key_file", ["", "/etc/sf/ceph-blocklist.key"])
-def test_guest_counts_as_unable_to_restart_without_a_key(site, monkeypatch, key_file):
-    monkeypatch.setattr(outages, "has_old_worker", lambda _row: False)
+def test_guest_counts_as_unable_to_restart_without_a_key(site, key_file):
     ctx = replace(site.ctx, settings=replace(site.ctx.settings, ceph_blocklist_key_file=key_file))
     stuck = None if key_file else f"{site.instance().name} ({blocker.NO_KEY})"
 

@@ -536,7 +536,7 @@ def test_blocked_host_that_hangs_on_is_power_cycled_and_has_failed_once(site):
 def test_blocked_host_of_another_release_stays_blocked_and_is_fenced_although_it_calls(site):
     turn_on_auto_return(site)
     clock = block_silent_host(site)
-    node_registry.report_worker(site.db, "a", {"version": "0.5.0", "announces_stop": True})
+    node_registry.report_worker(site.db, "a", {"version": "0.5.0"})
     site.dead.discard("a")  # its worker answers
 
     for moment in (60, 600, 600, 660, 660):

@@ -53,5 +53,7 @@ def settle(db: Database, leased: LeasedOperation) -> bool:
     """Report a create or a delete as done."""
     control = NodeScope(db, Mock())
     if leased.kind is OperationKind.DELETE:
-        return (control.call(delete.begin, leased) or control.call(delete.done, leased, {})) is WorkResult.DONE
+        job = control.call(delete.begin, leased)
+        result = job if isinstance(job, WorkResult) else control.call(delete.done, leased, {})
+        return result is WorkResult.DONE
     return control.call(create.done, leased, None) is WorkResult.DONE

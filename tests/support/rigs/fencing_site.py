@@ -18,7 +18,7 @@ from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.domains import ADMIN, ledger_state
 from tests.support.rigs.sites import OTHERS, Outage
 
-WORKER = {"version": "1", "announces_stop": True}
+WORKER = {"version": "1"}
 
 
 class FencingRig(Outage):

@@ -107,7 +107,7 @@ class WorkerAnswer(ResponseModel, extra="allow"):
 
 
 class HostAnswer(ResponseModel):
-    """A node's machine at its last sample. Null: unknown, as on simulated nodes and those of 0.4.0 or earlier."""
+    """A node's machine at its last sample. Null: unknown, as on simulated nodes."""
 
     address: str | None = Field(description="on the interface of its default route, if it has one")
     processor: str | None

@@ -249,7 +249,6 @@ class LibvirtHypervisor(Hypervisor):
                 emulated=host.domain_type == "qemu",
                 uefi_code="" if uefi is None else str(uefi.code),
                 secure_code="" if secure is None else str(secure.code),
-                announces_stop=True,
                 landing=endpoint if self.migration_uri and not missing else None,
                 no_migration=missing and f"its libvirt has no TLS certificates (missing: {missing})",
             )

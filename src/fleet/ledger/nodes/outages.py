@@ -21,10 +21,6 @@ REFUSED: Final = "automatic fencing refused"
 EVACUATES_IN_OUTAGE: Final = f"""
     t.kind = 'evacuate' AND t.node = n.name AND t.created_at > c.sample_at AND NOT ({tasks.IS_OF_BROKEN_HOST})
 """
-WORKER_COLUMNS: Final = """
-    n.worker IS NULL AND n.backend = 'simulated' AS is_simulated,
-    JSON_EXTRACT(n.worker, '$.announces_stop') AS announces_stop
-"""
 # The repetitions of a fencing that keeps failing must not use up the limit for good. Nor does the limit concern a
 # host that was off already.
 _ATTEMPTS = """
@@ -44,7 +40,7 @@ MISSING = Sql(f"""
         COALESCE(n.stopped_at >= c.sample_at, 0) AS has_announced_stop,
         COALESCE(n.shutdown_at >= c.sample_at, 0) AS has_announced_shutdown, c.used_instances > 0 AS has_instances,
         CASE WHEN n.fence_refusal_outage_at = c.sample_at THEN n.fence_refusal END AS refusal,
-        COALESCE(n.heard_at, 0) AS heard_at, {WORKER_COLUMNS}, {samples.SILENCE_METRIC},
+        COALESCE(n.heard_at, 0) AS heard_at, {samples.SILENCE_METRIC},
         {releases.IS_REFUSED} AS is_refused,
         {releases.IS_REFUSED} AND {releases.HAS_REPLACED_GUESTS} AS is_refused_with_copies,
         EXISTS (SELECT 1 FROM operations o
@@ -112,16 +108,8 @@ def _outage(row: Record, results: list[Fencing]) -> Outage:
         row,
         reported=reported,
         fencings=results,
-        has_old_worker=has_old_worker(row),
         silence_metric=samples.silence_metric(row),
     )
-
-
-def has_old_worker(row: Record) -> bool:
-    """`row` has the `WORKER_COLUMNS`."""
-    # compat(0.1.0): the report of its workers lacks the key.
-    announces_stop = row["announces_stop"] in {"true", 1}  # as MariaDB and SQLite give it
-    return not (announces_stop or row["is_simulated"])
 
 
 def missing_among(db: Database, names: Collection[str]) -> set[str]:

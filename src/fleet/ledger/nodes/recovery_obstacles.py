@@ -9,14 +9,14 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
-from fleet.ledger.nodes import cordons, outages
+from fleet.ledger.nodes import cordons
 from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.fence_conditions import FenceReason, FenceRefusal
 from fleet.model.node import Scheduling
 
 NODES = Sql(f"""
-    SELECT n.name, {cordons.CHOSEN_SCHEDULING}, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
+    SELECT n.name, {cordons.CHOSEN_SCHEDULING}, n.domain_differences, m.failed,
         JSON_ARRAY(JSON_EXTRACT(m.metrics, '$.cpu_foreign_vcpus')) AS figures
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
 """)
@@ -36,7 +36,6 @@ EXTERNAL = Sql("""
 class Node:
     name: str
     scheduling: Scheduling
-    has_old_worker: bool
     foreign_vcpus: int | None
     failed: Mapping[str, str]  # the parts of its last sample that could not be measured
     domain_differences: Mapping[str, str]
@@ -89,7 +88,7 @@ def nodes(db: Database) -> list[Node]:
     found = []
     for row in NODES.all(db):
         (foreign_vcpus,) = json.loads(row["figures"])
-        found.append(from_row(Node, row, has_old_worker=outages.has_old_worker(row), foreign_vcpus=foreign_vcpus))
+        found.append(from_row(Node, row, foreign_vcpus=foreign_vcpus))
     return found
 
 

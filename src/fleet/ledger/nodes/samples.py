@@ -411,8 +411,6 @@ def mark_missing(db: Database, max_age_seconds: int, *, is_fast: bool = False) -
             return None
         if NodeState.MISSING not in LEGAL_STATES[NodeState(row["state"])]:
             return None
-        if row["state"] == NodeState.ERROR and returning.awaits_comparison(conn, node_id):
-            return None  # compat(0.3.0): its API opens any missing node with the next sample
         ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": limit_seconds}
         events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning")
         write_missing(conn, node_id, row, {})

@@ -44,7 +44,6 @@ REFUSALS: Final[Mapping[str, _Words]] = {
     FenceReason.CLEAN_STOP: _Words(
         "its daemons were stopped, and it does not read as off", f"Run `systemctl start sf.target` on it. {_POWER_OFF}"
     ),
-    FenceReason.OLD_WORKER: _Words("its release cannot announce a stop, and it does not read as off", _POWER_OFF),
     FenceReason.BLOCKED: _Words("it is blocked in Ceph already, and may be on or off", _BY_HAND),
     FenceReason.FAILED_BEFORE: _Words("earlier attempts have failed", f"Check its fence device. {_BY_HAND}"),
     FenceReason.TOO_MANY_MISSING: _Words(

@@ -72,9 +72,7 @@ class Forecaster:
         candidates = []
         control_hosts = ControlHosts(ctx)
         for node in recovery_obstacles.nodes(ctx.database):
-            refusal = fence_conditions.lasting_refusal(
-                self._devices.get(node.name), node.scheduling, has_old_worker=node.has_old_worker
-            )
+            refusal = fence_conditions.lasting_refusal(self._devices.get(node.name), node.scheduling)
             refusal = refusal or control_hosts.foreseen_refusal(node.name, self._devices[node.name].runs)
             if refusal:
                 found[node.name] = refusal

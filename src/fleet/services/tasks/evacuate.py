@@ -301,7 +301,7 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         needed_by_disk = {"snapshot": details.snapshot}
         requests = [request.model_copy(update=needed_by_disk) for request in requests]
     if not requests:
-        why = "no other node that could run it has a worker of this release"
+        why = "no other node that could run it has a worker and the features that it needs"
         if able:
             why = restart_plan.room_is_needed(loss, instance.uuid)
         elif len(shared_pools) > 1:

@@ -9,12 +9,15 @@ from alembic.operations import Operations
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.migrations.versions import r0040_host_features
-from fleet.ledger.nodes import node_registry
-from fleet.ledger.records import instances
-from fleet.ledger.records.control_plane import summaries
+from fleet.ledger.nodes import node_registry, recovery_obstacles
+from fleet.ledger.records import instances, operations
+from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.lifecycle import OperationState
 from fleet.model.present_hardware import features_of_guest
+from fleet.services.base.calls import NodeScope
 from fleet.services.monitoring import node_troubles, rule_check
+from fleet.services.operations.engine.held_operation import interruption
 from tests.support.ledger.fleet_setup import execute
 from tests.support.services import placement_setup
 
@@ -86,3 +89,22 @@ def test_only_summaries_that_lack_a_key_go(db: Database, body: dict[str, Any], c
     upgrade_twice(db)
 
     assert (rule_check.last_count(db, "ci"), node_troubles.stored(db)) == (count, None)
+
+
+def test_migration_that_0_1_0_has_cancelled_stays_cancelled(db: Database, uuid: str) -> None:
+    (operation,) = operations.unfinished(db, uuid)
+    execute(db, "UPDATE operations SET kind = 'migrate', step = 'cancel'")
+
+    upgrade_twice(db)
+
+    assert NodeScope(db).call(interruption, operation.uuid).state is OperationState.CANCELLED
+
+
+def test_release_of_a_worker_is_no_obstacle_to_a_recovery(db: Database) -> None:
+    cluster_config.store(db, "AUTO_EVACUATE", "true")
+    refusals = {"a": ["old_worker", ""], "b": ["manual", ""]}
+    db.unit(lambda conn: summaries.store(conn, Subject.RECOVERY_OBSTACLES, refusals))
+
+    upgrade_twice(db)
+
+    assert list(recovery_obstacles.read(db).by_node) == ["b"]

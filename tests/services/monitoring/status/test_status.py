@@ -238,7 +238,7 @@ def test_node_with_guests_needs_more_than_its_bmc(db, ctx, lease):
         return problems(ctx)
 
     for node in "ab":
-        node_registry.report_worker(db, node, {"version": "1", "announces_stop": True})
+        node_registry.report_worker(db, node, {"version": "1"})
 
     assert "guests on a restart only if the BMC answers" in problems_with()["fencing"]
     assert "add a PDU" in problems_with("/usr/sbin/fence_redfish")["fencing"]

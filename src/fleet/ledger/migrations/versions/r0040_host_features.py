@@ -26,7 +26,7 @@ HOST_FEATURES = frozenset(
         "vmxnet3",
     }
 )
-WORKER_FLAGS = frozenset({"resizes", "forks", "evacuates", "updates"})  # every worker does all this
+WORKER_FLAGS = frozenset({"resizes", "forks", "evacuates", "updates", "announces_stop"})  # true of every worker
 GUEST_FLAGS = {"uefi": "has_uefi", "tpm": "had_tpm", "snapshots": "own_disk", "new_machine_id": "has_new_machine_id"}
 
 
@@ -35,6 +35,13 @@ def upgrade() -> None:
     has_features = "JSON_EXTRACT(guest, '$.features') IS NOT NULL OR JSON_EXTRACT(request, '$.features') IS NOT NULL"
     rewrite("instances", _instance, key=("uuid",), documents=("guest", "request"), where=has_features)
     rewrite("node_spawns", _spawn, key=("arch", "pool"), documents=("request",))
+    op.execute("UPDATE nodes SET fence_refusal = NULL WHERE fence_refusal = 'old_worker'")
+    rewrite("summaries", _obstacles, key=("name",), documents=("content",), where="name = 'recovery_obstacles'")
+    # 0.1.0 has written the cancel of a migration only to its step.
+    op.execute("""
+        UPDATE operations SET cancel_requested_at = updated_at
+        WHERE state IN ('pending', 'running') AND kind = 'migrate' AND step = 'cancel' AND cancel_requested_at IS NULL
+    """)
     # The reconciler computes these again. Until then, their readers do without them.
     for name, newest_key in (("node_troubles", "undeletable"), ("broken_constraints", "by_namespace")):
         op.execute(f"DELETE FROM summaries WHERE name = '{name}' AND JSON_EXTRACT(content, '$.{newest_key}') IS NULL")
@@ -47,6 +54,10 @@ def _node(row: Row) -> Row | None:
         return None
     worker = {name: value for name, value in _with_host_features(row["worker"]).items() if name not in WORKER_FLAGS}
     return None if worker == row["worker"] else {"worker": worker}
+
+
+def _obstacles(row: Row) -> Row:
+    return {"content": {node: refusal for node, refusal in row["content"].items() if refusal[0] != "old_worker"}}
 
 
 def _spawn(row: Row) -> Row:

@@ -38,7 +38,7 @@ LIST = Sql(f"""
 """)
 MOVES = Sql("""
     SELECT m.*, o.state AS outcome, o.error, o.waits_for, o.progress, o.finished_at,
-        COALESCE(o.cancel_requested_at IS NOT NULL OR o.step = 'cancel', 0) AS was_cancel_requested
+        o.cancel_requested_at IS NOT NULL AS was_cancel_requested
     FROM task_moves m LEFT JOIN operations o ON m.state = 'moving' AND o.uuid = m.operation_id
     WHERE m.task_id IN :ids ORDER BY m.position
 """)

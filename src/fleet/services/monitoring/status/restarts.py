@@ -23,7 +23,6 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     FenceReason.MANUAL: "remove `manual` from `sf_fence`, or set `sf_fence_control_hosts: true`; then run `site.yml`",
     FenceReason.CORDONED: "run `fleet node uncordon {node}`, or drain it",
     FenceReason.DRAINING: "wait for the drain, or run `fleet node undrain {node}`",
-    FenceReason.OLD_WORKER: "upgrade {node} with `rollout.yml`",
     FenceReason.OWN_HOST: "start sf-reconciler on another control host",
     FenceReason.NEEDED_SERVER: "first repair what `fleet status` says about database, Redis and API",
     FenceReason.GUEST_CANNOT_RESTART: f"remove that cause, or stop these guests; {_SHOW_ALL}",

@@ -175,12 +175,11 @@ def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -
 @dataclass(frozen=True, slots=True)
 class DeleteJob:
     pools: list[str]  # a repeat finds no definition that names them
-    data_disks: list[str] | None = None  # compat(0.3.0): its API sends none
+    data_disks: list[str]
 
 
 @operation_call("delete.begin", OperationKind.DELETE)
-def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
-    """None: the job for only a root disk in `default`. compat(0.2.0): its workers know no other."""
+def begin(operation: HeldOperation) -> DeleteJob | WorkResult:
     if operation.leased.is_delete_behind_copy and (held_up := _await_copies(operation)):
         return held_up
     charged_node = operation.leased.charged_node_id
@@ -198,7 +197,7 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     instance = operation.instance()
     if instance is None or (instance.pool == DEFAULT_POOL and not instance.data_disks and not instance.disk_move):
-        return None
+        return DeleteJob([DEFAULT_POOL], data_disks=[])
     pools = dict.fromkeys([*pools_with_files(instance.disks), *operation.leased.pools])  # a moving disk is in two
     return DeleteJob(list(pools), [disk.name for disk in instance.data_disks])
 

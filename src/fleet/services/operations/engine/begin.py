@@ -4,7 +4,7 @@ Each step has its own commit, so a crash leaves one of these states:
 
 | step                      | stored afterwards     | if the worker hears no more                                      |
 |---------------------------|-----------------------|------------------------------------------------------------------|
-| `operation.lease`         | the lease             | It expires. The next attempt of a create checks its node.        |
+| taking the lease          | the lease             | It expires. The next attempt of a create checks its node.        |
 | the `begin` of the kind   | an end or wait, maybe | likewise                                                         |
 | a create's preflight      | nothing               | likewise                                                         |
 | `operation.mark_creating` | the domain may exist  | The create stays on its node, and a fence keeps its charge.      |
@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from importlib import import_module
 from typing import Any, Final
 
+from fleet.ledger.records import operations
 from fleet.model.errors import FleetError
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import Id, NodeCall, NodeScope, node_call
@@ -40,10 +41,11 @@ class Begun:
 
 @node_call("operation.begin")
 def lease_and_begin(
-    scope: NodeScope, uuid: Id, *, owner: Owner, seconds: LeaseSeconds, node: str, kinds: list[str], room: Room | None
+    scope: NodeScope, uuid: Id, *, owner: Owner, seconds: LeaseSeconds, node: str, room: Room | None
 ) -> Begun | None:
     """None: the operation cannot be leased."""
-    leased = scope.call(held_operation.take, uuid, owner, seconds, node, kinds)
+    scope.require(node)
+    leased = operations.lease(scope.db, uuid, owner, seconds, node=node)
     if leased is None:
         return None
     scope.ctx.fault("worker_after_lease")

@@ -61,7 +61,7 @@ GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
 
 
 def _cut_text(text: str) -> str:
-    # compat(0.1.0): its workers quote the whole URL of an image, and tenants read what a node reports.
+    # An error may quote the URL of an image, whose query can be a secret, and tenants read what a node reports.
     return without_queries(text[: operations.ERROR_CHARACTERS_MAX])
 
 
@@ -284,22 +284,6 @@ def current_kind(leased: LeasedOperation) -> OperationKind:
     return OperationKind.RESIZE if leased.resizes and has_arrived else leased.kind
 
 
-@node_call("operation.lease")
-def take(
-    scope: NodeScope, uuid: Id, owner: Owner, seconds: LeaseSeconds, node: str, kinds: list[str]
-) -> LeasedOperation | None:
-    """Lease an operation of `node`. One that is not among the worker's `kinds` waits for its upgrade.
-
-    compat(0.1.0): only its workers make this call themselves. Later ones reach it through `operation.begin`.
-    """
-    scope.require(node)
-    leased = operations.lease(scope.db, uuid, owner, seconds, node=node)
-    if leased is None or leased.kind in kinds:
-        return leased
-    HeldOperation(scope, leased).wait(f"its worker does not know operations of kind {leased.kind}", RETRY_SECONDS_MAX)
-    return None
-
-
 @operation_call("operation.renew", *OperationKind, lane=Lane.HEARTBEAT)
 def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
     if not operations.heartbeat(operation.db, operation.leased, seconds):
@@ -366,8 +350,7 @@ def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
         return Interruption(OperationState.CANCELLED, BEING_DELETED)
     if operation.kind is OperationKind.SLEEP and operation.others:
         return Interruption(OperationState.CANCELLED, "another operation was requested")
-    # compat(0.1.0): its API writes the cancel of a migration only to the step.
-    if operation.cancel_requested_at is not None or operation.step == MigrationStep.CANCEL:
+    if operation.cancel_requested_at is not None:
         return Interruption(OperationState.CANCELLED, cancel_reason(operation.kind, operation.step))
     if operation.is_overdue and not pauses.is_open(scope.db):
         return Interruption(OperationState.FAILED, OVERDUE)
