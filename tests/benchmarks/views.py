@@ -120,10 +120,13 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
 def metrics(releases: Sequence[Release], rounds: int) -> list[Figure]:
     with ExitStack() as stack:
         sites = [stack.enter_context(_fleet(release, LARGE)) for release in releases]
-        for site in sites:
+        for site in sites[1:]:
             ledger_steps.run(site, ledger_steps.count_events)
+        # Today's `fleet_condition` reads the reconciler's summaries.
+        lease = leases.acquire(sites[0].database, "reconciler", "bench", LEASE_SECONDS)
+        _run_duties(sites[0], lease)
         viewers = {site.release.name: stack.enter_context(_viewer(site)) for site in sites}
-        return _beside_peer(viewers, "/metrics", rounds)
+        return _beside_peer(viewers, "/metrics", rounds, partial(_renew_sums, sites[0], lease))
 
 
 def _create_some(viewer: Viewer) -> None:
@@ -169,12 +172,15 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
         guest_troubles.store(db, lease)
 
 
-def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int) -> list[Figure]:
+def _beside_peer(
+    viewers: Mapping[str, Viewer], path: str, rounds: int, before_turn: Callable[[], None] = lambda: None
+) -> list[Figure]:
     for viewer in viewers.values():
         large_fleet.refresh_samples(viewer.site, ahead_seconds=900)  # the fleets were built one after the other
         viewer.send("GET", path)  # warms up
     turns = defaultdict(list)
     for name in in_rotation(list(viewers), rounds * TURNS_PER_ROUND):
+        before_turn()
         fleet_setup.execute(viewers[name].site.database, NEW_SAMPLES)
         turns[name].append(viewers[name].milliseconds("admin", [path]))
     costs = {}
