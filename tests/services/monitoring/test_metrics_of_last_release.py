@@ -1,8 +1,8 @@
-"""For the same ledger, today's code exposes the series of release 0.3.0, and only the listed further ones."""
+"""For a ledger with unusual nodes, each series of release 0.5.0 keeps its labels and its value."""
 
 import json
 import re
-import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -13,18 +13,8 @@ from fleet.model.load import NodeLoad
 from fleet.model.resources import POOL_PREFIX
 from fleet.services.monitoring.metrics import Gauges
 from tests.support.ledger import fleet_setup
-from tests.support.programs.releases import Release, installed
 
-pytestmark = pytest.mark.system
-
-RELEASE = "63217bf3"
-ADDED_SINCE = ["scheduler_duplicate_addresses 0.0", "scheduler_nodes_in_question 0.0"]
-SCRAPE = """
-import sys
-from fleet.ledger.db.database import Database
-from fleet.services.monitoring.metrics import Gauges
-sys.stdout.buffer.writelines(Gauges(Database(sys.argv[1])).exposition())
-"""
+RELEASED = Path(__file__).with_name("series_of_last_release.txt")
 MEMORY = {"memory_max": 900, "memory_swap_mb": 7, "memory_ksm_saved_mb": 11.5, "memory_huge_pages_mb": 64}
 LOAD = {**dict.fromkeys(NodeLoad._fields, 0.25), **dict.fromkeys(pressure.FLAGS.values(), True)}
 SAMPLES = {
@@ -61,10 +51,7 @@ def series(text: bytes) -> list[str]:
     return sorted(line.split()[0] if re.match(r"\w+_age_seconds", line) else line for line in lines)
 
 
-def test_series_are_those_of_release_0_3_0(db: Database, db_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder = installed(RELEASE)
-    if folder is None:
-        pytest.skip("the release's wheel needs the git history")
+def scrape_of_unusual_nodes(db: Database, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(gauge_columns, "IDS_PER_PAGE", 4)
     fleet_setup.register(db, "unsized")
     fleet_setup.node(db, "removed", cpus=1)
@@ -76,8 +63,8 @@ def test_series_are_those_of_release_0_3_0(db: Database, db_url: str, monkeypatc
     for name, node_id in ids.items():
         for statement in (NEW_SAMPLE, *CHANGES.get(name, ())):
             fleet_setup.execute(db, statement, id=node_id, sample=json.dumps(SAMPLES[name]), pool=f"{POOL_PREFIX}bulk")
+    return series(b"".join(gauges.exposition()))
 
-    released = subprocess.check_output(Release(RELEASE, folder).python("-c", SCRAPE, db_url), timeout=60)
 
-    assert series(b"".join(gauges.exposition())) == sorted([*series(released), *ADDED_SINCE])
-    assert b'node_storage_pool_offline{node="offline",pool="bulk"} 1.0' in released
+def test_series_are_those_of_the_last_release(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert scrape_of_unusual_nodes(db, monkeypatch) == RELEASED.read_text().splitlines()
