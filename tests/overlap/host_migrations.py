@@ -72,6 +72,7 @@ class HostMigrations(HostDisks):
         for disk in spec.disks:
             if disk.pool not in shared_pools:
                 self.write_blank(spec.uuid, disk)
+        return []
 
     def migrate(self, spec: MigrationSpec):
         uuid = spec.uuid
