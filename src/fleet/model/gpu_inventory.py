@@ -100,6 +100,10 @@ class GpuInventory:
         groups = [card.iommu_group for card in self.devices if card.iommu_group]
         return len(set(groups)) < len(groups)
 
+    def declared_totals(self) -> dict[str, int]:
+        """Return the declared numbers by the name of their supply."""
+        return {GPUS: self.count} | {name_of(profile): total for profile, total in self.profiles.items()}
+
     def slices_with_parents(self) -> list[tuple[MigInstance, tuple[str | None, bool | None]]]:
         """Pair each slice with its card's model and MIG capability. Both are None if the card is not listed."""
         cards = {card.uuid: (card.model, card.mig_capable) for card in self.devices if card.uuid}

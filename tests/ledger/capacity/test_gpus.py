@@ -393,7 +393,7 @@ def test_gpu_drift_is_detected_and_corrected(db: Database) -> None:
         admitted(db, wanted)
     fleet_setup.execute(db, "UPDATE node_gpus SET bound_to = 'nobody' WHERE uuid = 'GPU-a'")
     fleet_setup.execute(db, "UPDATE node_gpus SET bound_to = :i WHERE uuid = 'GPU-c'", i=second.instance_uuid)
-    fleet_setup.execute(db, "UPDATE node_gpu_pools SET used = 3 WHERE profile = '1g.10gb'")
+    fleet_setup.execute(db, "UPDATE node_resources SET used = 3 WHERE name = :name", name="gpus:1g.10gb")
 
     wrong = {
         f"gpus bound to {first.instance_uuid}": (0, 1),

@@ -30,7 +30,6 @@ CHARGE = Sql("""
     VALUES (:instance_uuid, 'primary', :node_id, :namespace, :cpus, :memory_mb, :disk_gb, :instances, {now}, :gpus)
 """)
 BIND = Sql("UPDATE node_gpus SET bound_to = :instance_uuid WHERE uuid = :uuid")
-USE = Sql("UPDATE node_gpu_pools SET used = :used WHERE node_id = :node_id AND profile = :profile")
 
 
 def naive(db: Database, wanted: NodeAsk, pause: Pause) -> AdmissionOutcome:

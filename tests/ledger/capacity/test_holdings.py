@@ -181,7 +181,7 @@ def test_a_fact_is_recorded_above_the_count_and_without_one(db: Database) -> Non
     fleet_setup.assert_exact(db)
 
 
-def test_reconciler_frees_what_an_older_release_has_left(db: Database, lease) -> None:
+def test_reconciler_frees_what_no_charge_holds(db: Database, lease) -> None:
     node_id = fleet_setup.node(db, "n1", cpus=10)
     supply_setup.declare(db, node_id, Supply("licence", 4), Supply("pool", 9, shared="nfs"))
     needs = (Need("licence", 1), Need("pool", 2))

@@ -25,10 +25,9 @@ COUNTERS = [
     *(("scheduler_node_capacity", name) for name in NODE_COLUMNS),
     *(("namespace_claims", name) for name in CLAIM_COLUMNS),
     *(("cluster_capacity", name) for name in CLUSTER_COLUMNS),
-    ("node_gpu_pools", "used"),
     ("node_resources", "used"),
 ]
-FIGURES = {"node_gpu_pools": "gpus_used", "node_resources": "used licence"}
+FIGURES = {"node_resources": "used licence"}
 
 
 def everything(db: Database) -> list[tuple[str, list[Any]]]:
@@ -55,6 +54,7 @@ def test_every_counter_that_is_wrong_by_one_is_listed(db: Database) -> None:
         fleet_setup.execute(db, f"UPDATE {table} SET {name} = {name} + 1")
         found = [(figure, stored - true) for _, figure, stored, true in listed(db)]
         assert (FIGURES.get(table, name), 1) in found, (table, name, found)
+        assert (("gpus_used", 1) in found) is (table == "node_resources")
         fleet_setup.execute(db, f"UPDATE {table} SET {name} = {name} - 1")
     assert listed(db) == []
 

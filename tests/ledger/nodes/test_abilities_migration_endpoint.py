@@ -2,13 +2,14 @@
 
 from dataclasses import asdict
 
+from fleet.api.routers.nodes import WorkerAnswer
 from fleet.hypervisor.contract import Abilities
 from fleet.ledger.nodes import abilities, node_registry
 from fleet.model.domain import MigrationEndpoint
 from tests.support.services.placement_setup import context, node
 
 
-def test_newer_fields_come_back_but_stay_out_of_what_an_earlier_release_reads(db):
+def test_endpoint_is_stored_whole_and_shown_in_the_keys_of_the_api(db):
     node(db, context(db), "n1")
     endpoint = MigrationEndpoint(
         uri="qemu+tls://n1/system", shared_cpus="0-7", unshared_cells=(1,), network_access={"vms": "<source/>"}
@@ -17,4 +18,11 @@ def test_newer_fields_come_back_but_stay_out_of_what_an_earlier_release_reads(db
     node_registry.report_worker(db, "n1", asdict(Abilities(version="1", landing=endpoint)))
 
     assert [found.endpoint for found in abilities.listing(db)] == [endpoint]
-    assert node_registry.get(db, "n1").worker["landing"].keys() == {"uri", "guests", "images", "networks"}
+    stored = node_registry.get(db, "n1").worker
+    assert [name for name in stored if name.startswith("landing")] == ["landing"]
+    shown = WorkerAnswer.model_validate(stored).model_dump()
+    assert {name: value for name, value in shown.items() if name.startswith("landing")} == {
+        "landing": {"uri": "qemu+tls://n1/system", "guests": "", "images": "", "networks": {}},
+        "landing_cpus": {"shared_cpus": "0-7", "unshared_cells": [1]},
+        "landing_access": {"vms": "<source/>"},
+    }

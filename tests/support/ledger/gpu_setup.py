@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.gpu_inventory import GpuRequest, name_of
 from fleet.model.gpu_report import ReportedUnit, Unit
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
@@ -67,8 +67,8 @@ def states(db: Database, node_id: int) -> dict[str, bool]:
 
 def pool(db: Database, node_id: int, profile: str = "") -> tuple[int, int]:
     """Return the used and total count of a pool."""
-    statement = "SELECT used, total FROM node_gpu_pools WHERE node_id = :node_id AND profile = :profile"
-    (found,) = fleet_setup.rows(db, statement, node_id=node_id, profile=profile)
+    statement = "SELECT used, total FROM node_resources WHERE node_id = :node_id AND name = :name"
+    (found,) = fleet_setup.rows(db, statement, node_id=node_id, name=name_of(profile))
     return found["used"], found["total"]
 
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any, Literal
 
-from pydantic import Field
+from pydantic import Field, model_validator
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, AuthenticatorDep, ContextDep, NodeOrAdminDep, RetryKeyDep
@@ -104,6 +104,21 @@ class WorkerAnswer(ResponseModel, extra="allow"):
     cpu_features: list[str] = Field([], description="what it offers to migrating guests; `tcg:` marks the emulator's")
     emulated: bool = Field(default=False, description="the node has no KVM, so its guests are many times slower")
     features: list[str] = Field([], description="what its host has that others may lack, such as `uefi` or `tpm`")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _spread_endpoint(cls, report: Any) -> Any:
+        """The API shows the CPUs and the pools of the migration endpoint beside `landing`, and only if they are set."""
+        if not isinstance(report, dict) or not report.get("landing"):
+            return report
+        endpoint = dict(report["landing"])
+        cpus = {name: endpoint.pop(name) for name in ("shared_cpus", "unshared_cells") if name in endpoint}
+        beside = {
+            "landing_cpus": cpus if any(cpus.values()) else None,
+            "landing_pools": endpoint.pop("pools", None),
+            "landing_access": endpoint.pop("network_access", None),
+        }
+        return report | {"landing": endpoint} | {name: value for name, value in beside.items() if value}
 
 
 class HostAnswer(ResponseModel):

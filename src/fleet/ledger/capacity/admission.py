@@ -16,7 +16,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
 Each step returns a value (`one_admission.py`).
 
 A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Each shared storage adds one; rules,
-supplies and a quota add some. A batch takes the same, and one more for each create that needs GPUs or locks memory.
+supplies and a quota add some. A batch takes the same, and one more for each create that binds cards or locks memory.
 """
 
 from collections import defaultdict

@@ -80,6 +80,6 @@ def holdings_of(column: str | None) -> tuple[Holding, ...]:
 
 
 def holdings_column(holdings: Sequence[Holding]) -> str | None:
-    """GPUs are left out, because their own tables are the only record of them."""
+    """GPUs are left out: a charge has columns for their number, and each unit names its holder."""
     stored = [holding for holding in holdings if not is_gpu(holding.name)]
     return to_json(stored) if stored else None

@@ -1,8 +1,10 @@
-"""The adapter between the common code for resources and the GPU tables, which 0.2.0 writes too (docs/adr/0039).
+"""The GPUs of nodes (docs/adr/0039).
 
-Cards and slices ("units") are bound by uuid; GPUs that a node only counts are taken from pools.
-Every writer of `node_gpus` and `node_gpu_pools` holds the node's capacity row, so reads under that lock are exact. The
-only exception is `gpu_refresh.TAKE_OVER`. A moving instance holds units on both nodes.
+GPUs that a node only counts are a supply in `node_resources`. Cards and slices ("units") are rows of `node_gpus`, and
+each row names its holder.
+
+Every writer holds the node's capacity row, so reads under that lock are exact. The only exception is
+`gpu_refresh.TAKE_OVER`. A moving instance holds units on both nodes.
 """
 
 from collections import defaultdict
@@ -14,6 +16,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, from_row
+from fleet.ledger.nodes.supplies import IS_GPUS
 from fleet.ledger.records import events
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import (
@@ -22,6 +25,7 @@ from fleet.model.gpu_inventory import (
     GpuInventory,
     MigInstance,
     choose_more,
+    is_gpu,
     name_of,
     profile_of,
 )
@@ -32,9 +36,9 @@ CORRECTED = "gpus of an instance corrected"
 CANNOT_BIND = "gpus of an instance cannot be bound"
 
 UNITS = Sql("SELECT * FROM node_gpus WHERE node_id IN :nodes ORDER BY node_id, position, uuid")
-POOLS = Sql("""
-    SELECT n.id, n.gpu_kind, n.backend, p.profile, p.total, p.used
-    FROM nodes n LEFT JOIN node_gpu_pools p ON p.node_id = n.id WHERE n.id IN :nodes
+POOLS = Sql(f"""
+    SELECT n.id, n.gpu_kind, n.backend, r.name, r.total, r.used
+    FROM nodes n LEFT JOIN node_resources r ON r.node_id = n.id AND {IS_GPUS} WHERE n.id IN :nodes
 """)
 _OF_INSTANCE = " WHERE bound_to = :instance_uuid AND node_id = :node_id"
 BOUND = Sql("SELECT uuid FROM node_gpus" + _OF_INSTANCE + " ORDER BY uuid")
@@ -46,23 +50,10 @@ UNBIND = Sql("""
     UPDATE node_gpus SET bound_to = NULL, updated_at = {now}
     WHERE node_id = :node_id AND uuid = :part AND bound_to = :holder
 """)
-TAKE_COUNTED = Sql("""
-    UPDATE node_gpu_pools SET used = used + :amount, updated_at = {now}
-    WHERE node_id = :node_id AND profile = :profile AND used + :amount <= total
-""")
-RETURN_COUNTED = Sql("""
-    UPDATE node_gpu_pools SET used = {greatest}(0, used - :amount), updated_at = {now}
-    WHERE node_id = :node_id AND profile = :profile
-""")
 # A charge does not name its units, so the verification counts them by holder.
-COUNTERS = Sql("""
-    SELECT node_id, profile, '' AS holder, used FROM node_gpu_pools [WHERE node_id = :node_id]
-    UNION ALL SELECT node_id, '', bound_to, COUNT(*) FROM node_gpus WHERE bound_to IS NOT NULL [AND node_id = :node_id]
+BOUND_COUNTS = Sql("""
+    SELECT node_id, bound_to, COUNT(*) AS units FROM node_gpus WHERE bound_to IS NOT NULL [AND node_id = :node_id]
     GROUP BY node_id, bound_to
-""")
-SET_COUNTED = Sql("""
-    INSERT INTO node_gpu_pools (node_id, profile, used, updated_at) VALUES (:node_id, :profile, :used, {now})
-    {or_update} used = :used, updated_at = {now}
 """)
 REPORTED_TODAY = Sql("""
     SELECT id FROM events WHERE object_type = 'instance' AND object_id = :uuid AND message = :message
@@ -178,8 +169,8 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
         units[row["node_id"]].append(from_row(HeldUnit, row, reported=from_row(ReportedUnit, row)))
     for row in POOLS.all(source, nodes=node_ids):
         nodes[row["id"]] = row
-        if row["profile"] is not None:
-            pools[row["id"]][row["profile"]] = from_row(GpuPool, row)
+        if row["name"] is not None:
+            pools[row["id"]][profile_of(row["name"])] = from_row(GpuPool, row)
     return {
         node_id: NodeGpus(
             kind=node["gpu_kind"], units=tuple(units[node_id]), pools=pools[node_id], backend=node["backend"]
@@ -188,12 +179,9 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
     }
 
 
-def take_statement(key: CounterKey) -> Sql:
-    return BIND if key.part else TAKE_COUNTED
-
-
-def give_back_statement(key: CounterKey) -> Sql:
-    return UNBIND if key.part else RETURN_COUNTED
+def is_unit(key: CounterKey) -> bool:
+    """Whether the counter is in `node_gpus`. All others are in `node_resources`."""
+    return is_gpu(key.name) and bool(key.part)
 
 
 def holdings_of(conn: Connection, charge: Charge) -> list[Holding]:
@@ -205,14 +193,14 @@ def holdings_of(conn: Connection, charge: Charge) -> list[Holding]:
     return holdings
 
 
-def stored_counters(conn: Connection, node_id: int | None) -> dict[CounterKey, int]:
-    """Return the use of each pool, and the number of units of each holder, whose uuid is then the `part`."""
-    rows = COUNTERS.run(conn, node_id=node_id)
-    return {CounterKey(row.node_id, name_of(row.profile), row.holder): int(row.used) for row in rows}
+def bound_counts(conn: Connection, node_id: int | None) -> dict[CounterKey, int]:
+    """Return the number of units of each holder, whose uuid is then the `part`."""
+    rows = BOUND_COUNTS.run(conn, node_id=node_id)
+    return {CounterKey(row.node_id, GPUS, row.bound_to): int(row.units) for row in rows}
 
 
 def expected_counters(charge: Charge) -> dict[CounterKey, int]:
-    """Return what a charge adds to `stored_counters`."""
+    """Return what a charge adds to its node's count, and to `bound_counts`."""
     return {
         CounterKey(charge.node_id, name_of(charge.gpus.profile)): charge.gpus_counted,
         CounterKey(charge.node_id, GPUS, charge.instance_uuid): charge.gpus.count - charge.gpus_counted,
@@ -223,12 +211,9 @@ def counter_name(key: CounterKey) -> str:
     return f"gpus bound to {key.part}" if key.part else f"gpus_used {profile_of(key.name)}".strip()
 
 
-def set_counter(conn: Connection, key: CounterKey, count: int) -> bool:
-    """Correct one of `stored_counters`. False: too few units are free."""
-    node_id, name, holder = key
-    if not holder:
-        SET_COUNTED.run(conn, node_id=node_id, profile=profile_of(name), used=count)
-        return True
+def set_bound_count(conn: Connection, key: CounterKey, count: int) -> bool:
+    """Correct one of `bound_counts`. False: too few units are free."""
+    node_id, _, holder = key
     known = of_node(conn, node_id)
     bound = [unit.uuid for unit in known.units if unit.bound_to == holder]
     payload = {"node_id": node_id, "bound": len(bound), "charged": count}

@@ -15,7 +15,7 @@ from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.nodes import supplies
 from fleet.ledger.plan import GuardRefused
 from fleet.model.admission import Charge, Stage
-from fleet.model.gpu_inventory import NO_GPUS, is_gpu, profile_of
+from fleet.model.gpu_inventory import NO_GPUS, is_gpu
 from fleet.model.hardware import with_open_reserves
 from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.stock import Stock
@@ -75,9 +75,10 @@ class LockedStocks:
         stock = self.of_node(node_id)
         offered = with_open_reserves(stock.supplies) if self._opens_reserves else stock.supplies
         totals = {counter_of(node_id, supply): supply.total for supply in offered}
+        totals |= {CounterKey(node_id, name): total for name, total in stock.gpus.declared_totals().items()}
         added = use_of([(node_id, holdings)]) - before
-        # GPUs have guards of their own, and the next admission reads the locked memory from its row.
-        can_wait = self._defers and not any(is_gpu(key.name) or key.name == LOCKED_MEMORY for key in added)
+        # A GPU unit has a guard of its own, and the next admission reads the locked memory from its row.
+        can_wait = self._defers and not any(gpus.is_unit(key) or key.name == LOCKED_MEMORY for key in added)
         if can_wait and guarded:
             for key, amount in added.items():
                 total = totals.get(key, 0)
@@ -89,7 +90,7 @@ class LockedStocks:
             batch = Batch(self._conn)
             for key, amount in added.items():
                 own_statement = TAKE if guarded else TAKE_ANYWAY
-                statement = gpus.take_statement(key) if is_gpu(key.name) else own_statement
+                statement = gpus.BIND if gpus.is_unit(key) else own_statement
                 statement.into(batch, _values(key, amount, holder), total=totals.get(key, 0))
             taken = [key for key, result in zip(added, batch.send(), strict=True) if result.matched]
             if len(taken) < len(added):
@@ -153,10 +154,10 @@ def follow_sharing(conn: Connection, node_id: int, changed: Sequence[Supply]) ->
 def give_back(conn: Connection, holder: str, use: Use) -> None:
     batch = Batch(conn)
     for key, amount in use.items():
-        statement = gpus.give_back_statement(key) if is_gpu(key.name) else GIVE_BACK
+        statement = gpus.UNBIND if gpus.is_unit(key) else GIVE_BACK
         statement.into(batch, _values(key, amount, holder))
     batch.send()
 
 
 def _values(key: CounterKey, amount: int, holder: str) -> Mapping[str, Any]:
-    return {**key._asdict(), "profile": profile_of(key.name), "amount": amount, "holder": holder}
+    return {**key._asdict(), "amount": amount, "holder": holder}

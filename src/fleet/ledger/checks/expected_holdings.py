@@ -26,7 +26,7 @@ def differences(conn: Connection, node_id: int | None = None) -> dict[CounterKey
     stored = Counter(
         {CounterKey(row.node_id, row.name, row.part): row.used for row in STORED.run(conn, node_id=node_id)}
     )
-    stored.update(gpus.stored_counters(conn, node_id))
+    stored.update(gpus.bound_counts(conn, node_id))
     expected = Counter[CounterKey]()
     by_instance = defaultdict(list)
     for charge in charges.with_holdings(conn, node_id=None if node_id == NO_NODE else node_id):
@@ -63,7 +63,7 @@ def repair_shared(conn: Connection, name: str) -> Figures:
 
 
 def _set(conn: Connection, key: CounterKey, used: int) -> bool:
-    if is_gpu(key.name):
-        return gpus.set_counter(conn, key, used)
+    if gpus.is_unit(key):
+        return gpus.set_bound_count(conn, key, used)
     SET_USED.run(conn, key._asdict(), used=used)
     return True

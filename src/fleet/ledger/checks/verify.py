@@ -15,6 +15,7 @@ from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records.instances import ROOT_POOL, move_of, rescue_of
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
+from fleet.model.gpu_inventory import GPUS, is_gpu, profile_of
 from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
 from fleet.model.storage_pools import pool_of
 
@@ -56,8 +57,7 @@ COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} ORD
 # A guest may be inside the reserve of its cell, so only the whole cell is a limit.
 SUPPLIES_OVER = Sql(f"""
     SELECT n.name AS node, o.* FROM (
-        SELECT node_id, 'gpus' AS name, profile AS part, used, total FROM node_gpu_pools
-        UNION ALL SELECT r.node_id, r.name, r.part, COALESCE(s.used, r.used), r.total + COALESCE(kept.total, 0)
+        SELECT r.node_id, r.name, r.part, COALESCE(s.used, r.used) AS used, r.total + COALESCE(kept.total, 0) AS total
         FROM node_resources r {supplies.WITH_SHARED}
         LEFT JOIN node_resources kept ON r.name = '{CELL_MEMORY}'
             AND kept.node_id = r.node_id AND kept.name = '{CELL_RESERVE}' AND kept.part = r.part) o
@@ -154,7 +154,8 @@ def _over_limit(conn: Connection) -> Iterator[OverLimit]:
     for supply in SUPPLIES_OVER.run(conn).all():
         if pool_of(supply.name) and not _holds(conn, supply.node_id, supply.name):
             continue  # all use of this shared pool is that of other nodes, which have their own limits
-        yield OverLimit(supply.node, f"{supply.name} {supply.part}".strip(), supply.used, supply.total)
+        name = f"{GPUS} {profile_of(supply.name)}" if is_gpu(supply.name) else f"{supply.name} {supply.part}"
+        yield OverLimit(supply.node, name.strip(), supply.used, supply.total)
 
 
 def _holds(conn: Connection, node_id: int, resource: str) -> bool:

@@ -193,16 +193,6 @@ table(
 )
 
 table(
-    "node_gpu_pools",  # GPUs that a node only counts; the empty profile means whole cards
-    column("node_id", BigInteger, primary_key=True, autoincrement=False),
-    column("profile", String(16), primary_key=True),
-    column("total", Amount, "0"),
-    column("used", Amount, "0"),
-    column("updated_at", Moment, index=True),
-    since=3,
-)
-
-table(
     "node_resources",  # supplies (`model/supply.py`); a row with the node id 0 is a counter that nodes share
     column("node_id", BigInteger, primary_key=True, autoincrement=False),
     column("name", String(128), primary_key=True),
@@ -538,7 +528,7 @@ table(
     column("grown_at", Moment, null=True, since=2),
     *amounts("ahead_", since=5),  # the growth of a move under way, which the payer pays already
     column("gpus", Amount, "0", since=3),
-    column("gpus_counted", Amount, "0", since=3),  # the part of `gpus` that is taken from a pool
+    column("gpus_counted", Amount, "0", since=3),  # the part of `gpus` that is taken from the node's count
     column("gpu_kind", String(128), "", since=3),
     column("gpu_profile", String(16), "", since=3),
     column("sleepy", Boolean, "0", since=3),

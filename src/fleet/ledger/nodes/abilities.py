@@ -14,10 +14,7 @@ from fleet.model.supply import Declarer
 
 _NODES = """
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,
-        COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,
-        JSON_EXTRACT(n.worker, '$.landing_cpus') AS landing_cpus,
-        JSON_EXTRACT(n.worker, '$.landing_pools') AS landing_pools,
-        JSON_EXTRACT(n.worker, '$.landing_access') AS landing_access
+        COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
 """
 NODES = Sql(_NODES)
@@ -27,24 +24,6 @@ SHARED_POOLS = Sql(f"""
     SELECT r.node_id, r.name, r.shared FROM nodes n JOIN node_resources r ON r.node_id = n.id
     WHERE r.declared_by = '{Declarer.POOLS}' AND r.shared <> ''
 """)
-
-
-def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
-    """compat(0.3.0): it fails on an unknown field in `landing`, as 0.2.0 does, so newer fields are stored beside it."""
-    stored = dict(abilities)
-    if abilities.get("landing"):
-        endpoint = dict(abilities["landing"])
-        cpus = {name: endpoint.pop(name) for name in ("shared_cpus", "unshared_cells") if name in endpoint}
-        pools = endpoint.pop("pools", None)
-        access = endpoint.pop("network_access", None)
-        stored["landing"] = endpoint
-        if pools:
-            stored["landing_pools"] = pools
-        if access:
-            stored["landing_access"] = access
-        if any(cpus.values()):
-            stored["landing_cpus"] = cpus
-    return stored
 
 
 def machine_types(db: Database) -> set[str]:
@@ -60,18 +39,18 @@ def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbil
     rows = NODES.all(db) if names is None else NAMED_NODES.all(db, names=names)
     for row in rows:
         endpoint = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
-        cpus = json.loads(row["landing_cpus"] or "{}")
-        cpus["unshared_cells"] = tuple(cpus.get("unshared_cells", ()))
-        pools = json.loads(row["landing_pools"] or "{}")
-        access = json.loads(row["landing_access"] or "{}")
         node = NodeAbilities(
             node_id=row["id"],
             name=row["name"],
             is_simulated=bool(row["simulated"]),
             has_worker=bool(row["has_worker"]),
             storage=row["storage"],
-            endpoint=MigrationEndpoint(**endpoint, **cpus, pools=pools, network_access=access) if endpoint else None,
+            endpoint=_endpoint_of(endpoint) if endpoint else None,
             shared_pools=frozenset(shared_pools[row["id"]]),
         )
         nodes.append(node)
     return nodes
+
+
+def _endpoint_of(stored: Mapping[str, Any]) -> MigrationEndpoint:
+    return MigrationEndpoint(**{**stored, "unshared_cells": tuple(stored.get("unshared_cells", ()))})

@@ -73,7 +73,8 @@ DIFFERENCES = Sql("SELECT id, domain_differences FROM nodes WHERE id IN :ids")
 SUPPLY_SUMS = Sql(f"""
     SELECT JSON_ARRAY(r.node_id, r.name, SUM(r.total), SUM(COALESCE(s.used, r.used)))
     FROM node_resources r {supplies.WITH_SHARED}
-    WHERE r.node_id BETWEEN :first AND :last AND (r.declared_by <> '' OR r.used > 0) GROUP BY r.node_id, r.name
+    WHERE r.node_id BETWEEN :first AND :last AND (r.declared_by <> '' OR r.used > 0) AND NOT {supplies.IS_GPUS}
+    GROUP BY r.node_id, r.name
 """)
 
 

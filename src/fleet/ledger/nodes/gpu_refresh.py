@@ -4,18 +4,20 @@ A known unit keeps its binding. A unit that is no longer reported is marked miss
 A uuid is unique in the fleet, so a unit that another node still has is a conflict.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import gpus
+from fleet.ledger.capacity import gpus, holdings
 from fleet.ledger.capacity.gpus import HeldUnit
 from fleet.ledger.db.statements import Record, Sql, each, to_json
 from fleet.ledger.records import events
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.gpu_inventory import Form, GpuRequest, choose, form_of, without_groups
+from fleet.model.gpu_inventory import Form, GpuRequest, choose, form_of, name_of, without_groups
 from fleet.model.gpu_report import ReportedUnit, Unit, backend_problem, duplicate_uuids, unit_problem
+from fleet.model.supply import CounterKey
 
 EVENT_UUIDS_MAX = 32
 MISSING_KEPT_US = 30 * 86_400 * 1_000_000  # every new partitioning of a card creates new uuids
@@ -173,7 +175,8 @@ def _bind_counted(conn: Connection, node: Record) -> None:
         payload = {"node": node["name"], "instance": row.instance_uuid, "gpus": request.count, "gpu_uuids": uuids}
         if uuids and gpus.bind(conn, row.node_id, row.instance_uuid, uuids):
             CLEAR_COUNTED.run(conn, id=row.id)
-            gpus.RETURN_COUNTED.run(conn, node_id=row.node_id, profile=request.profile, amount=request.count)
+            counted = CounterKey(row.node_id, name_of(request.profile))
+            holdings.give_back(conn, row.instance_uuid, Counter({counted: request.count}))
             message = "counted gpus of an instance are bound to cards"
             events.record(conn, "instance", row.instance_uuid, message, payload, "warning")
         else:

@@ -18,7 +18,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, each, from_row
 from fleet.ledger.networks import second_names
 from fleet.ledger.nodes import cordons, node_rows, samples, supplies, supply_sums
-from fleet.ledger.nodes.abilities import stored_form
 from fleet.ledger.nodes.last_samples import LastSample
 from fleet.ledger.records import events
 from fleet.ledger.records.requests import idempotency
@@ -26,13 +25,14 @@ from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import InvalidRequest
 from fleet.model.figures import whole_or_none
+from fleet.model.gpu_inventory import name_of, profile_of
 from fleet.model.gpu_report import backend_problem
 from fleet.model.labels import LABELS_MAX
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.node_return import ReturnState
 from fleet.model.recovery_pace import SILENCE_METRIC, missing_after_seconds
 from fleet.model.resources import Amounts, Limits
-from fleet.model.supply import Supply
+from fleet.model.supply import Declarer, Supply
 from fleet.model.timestamps import iso
 
 DEFAULTS: Record = {
@@ -65,12 +65,7 @@ REINSTATE = Sql("""
 """)
 DELETE_LABELS = Sql("DELETE FROM node_labels WHERE node_id = :id")
 INSERT_LABEL = Sql("INSERT INTO node_labels (node_id, label, value) VALUES (:id, :label, :value)")
-PROFILES = Sql("SELECT profile FROM node_gpu_pools WHERE node_id = :id AND profile <> ''")
-# `used` stays, even above a smaller total.
-SET_POOL = Sql("""
-    INSERT INTO node_gpu_pools (node_id, profile, total, updated_at) VALUES (:id, :profile, :total, {now})
-    {or_update} total = :total, updated_at = {now}
-""")
+GPU_COUNTS = Sql(f"SELECT name FROM node_resources r WHERE node_id = :id AND {supplies.IS_GPUS}")
 WORKER = Sql("SELECT id, worker FROM nodes WHERE name = :name AND state <> 'deleted'")
 REPORT_WORKER = Sql("""
     UPDATE nodes SET worker = :worker, worker_since = COALESCE(worker_since, {now}), updated_at = {now} WHERE id = :id
@@ -221,7 +216,7 @@ def reinstate(db: Database, last: LastSample, config: ClusterConfig, *, by: str 
             return
         REINSTATE.run(conn, id=node_id)
         for profile, total in last.gpu_totals.items():
-            SET_POOL.run(conn, id=node_id, profile=profile, total=total)
+            _declare_gpus(conn, node_id, profile, total)
         payload = {"from": str(NodeState.DELETED), "to": str(NodeState.MISSING)}
         events.record(conn, "node", name, "node state changed", payload, "warning", by=by)
         samples.publish_in(conn, replace(last.sample, age_seconds=age_seconds), config)
@@ -231,7 +226,7 @@ def reinstate(db: Database, last: LastSample, config: ClusterConfig, *, by: str 
 
 def report_worker(db: Database, name: str, abilities: Record) -> bool:
     """Store a worker's report on its hypervisor if it has changed. Return False if the node is not registered."""
-    worker = json.dumps(stored_form(abilities), sort_keys=True)
+    worker = json.dumps(abilities, sort_keys=True)
     row = WORKER.first(db, name=name)
     if row is None:
         return False
@@ -296,10 +291,11 @@ def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | No
         for label, value in values["labels"].items():
             INSERT_LABEL.run(conn, id=node_id, label=label, value=value)
     if (count := declared.get("gpu_count")) is not None:
-        SET_POOL.run(conn, id=node_id, profile="", total=count)
+        _declare_gpus(conn, node_id, "", count)
     if (profiles := declared.get("mig_profiles")) is not None:
-        for profile in sorted({*PROFILES.scalars(conn, id=node_id), *profiles}):
-            SET_POOL.run(conn, id=node_id, profile=profile, total=profiles.get(profile, 0))
+        known = {profile_of(name) for name in GPU_COUNTS.scalars(conn, id=node_id)} - {""}
+        for profile in sorted({*known, *profiles}):
+            _declare_gpus(conn, node_id, profile, profiles.get(profile, 0))
     if changes := declared.get("custom_resources"):
         supplies.change_counts(conn, node_id, changes)
 
@@ -314,6 +310,12 @@ def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | No
         payload = {"old": {key: old[key] for key in new}, "new": new}
         events.record(conn, "node", node.name, "node updated", payload, by=by)
     return view
+
+
+def _declare_gpus(conn: Connection, node_id: int, profile: str, total: int) -> None:
+    """The use stays, even above a smaller total. The empty profile means whole cards."""
+    count = Supply(name_of(profile), total, declared_by=Declarer.API)
+    supplies.DECLARE.run(conn, count._asdict(), node_id=node_id)
 
 
 def _declared(view: NodeView) -> Record:

@@ -13,12 +13,15 @@ NODES = Sql(f"""
         SUM({_IS_FAILING}) AS nodes_failing, (SELECT SUM(used_instances) FROM scheduler_node_capacity) AS instances
     FROM nodes n WHERE n.state <> 'deleted'
 """)
+_PROFILE_AT = len("gpus:") + 1
 # The sums of `NodeGpus.counts`, without loading each unit.
-GPUS = Sql("""
-    SELECT SUM(total) AS gpus, SUM(used + {greatest}(0, withheld - {greatest}(0, present - total))) AS gpus_used FROM (
+GPUS = Sql(f"""
+    SELECT SUM(total) AS gpus, SUM(used + {{greatest}}(0, withheld - {{greatest}}(0, present - total))) AS gpus_used
+    FROM (
         SELECT node_id, COALESCE(NULLIF(SUM(declared), 0), SUM(present)) AS total, SUM(used) AS used,
             SUM(present) AS present, SUM(withheld) AS withheld FROM (
-            SELECT node_id, profile, total AS declared, 0 AS present, used, 0 AS withheld FROM node_gpu_pools
+            SELECT node_id, SUBSTR(name, {_PROFILE_AT}) AS profile, total AS declared, 0 AS present, used, 0 AS withheld
+            FROM node_resources r WHERE {supplies.IS_GPUS}
             UNION ALL SELECT node_id, CASE WHEN unit = 'slice' THEN profile ELSE '' END, 0,
                 missing = 0 AND (unit = 'slice' OR mig_mode = 0), bound_to IS NOT NULL, 0
             FROM node_gpus
@@ -34,7 +37,8 @@ SUPPLIES = Sql(f"""
         SELECT r.name, CASE r.shared WHEN '' THEN SUM(r.total) ELSE MAX(r.total) END AS total,
             COALESCE(MAX(s.used), SUM(r.used)) AS used
         FROM node_resources r JOIN nodes n ON n.id = r.node_id {supplies.WITH_SHARED}
-        WHERE n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0) GROUP BY r.name, r.shared) counter
+        WHERE n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0) AND NOT {supplies.IS_GPUS}
+        GROUP BY r.name, r.shared) counter
     GROUP BY name ORDER BY name
 """)
 TROUBLED_FIRST = Sql(f"""

@@ -18,8 +18,9 @@ from fleet.model.supply import Declarer, Supply
 COLUMNS = (
     f"""EXISTS (SELECT 1 FROM node_resources r WHERE r.node_id = nodes.id
         AND (r.declared_by = '{Declarer.HARDWARE}' OR r.name = '{LOCKED_MEMORY}')) AS had_hardware""",
-    """(EXISTS (SELECT 1 FROM node_gpus g WHERE g.node_id = nodes.id)
-        OR EXISTS (SELECT 1 FROM node_gpu_pools p WHERE p.node_id = nodes.id AND p.total > 0)) AS had_gpus""",
+    f"""(EXISTS (SELECT 1 FROM node_gpus g WHERE g.node_id = nodes.id)
+        OR EXISTS (SELECT 1 FROM node_resources r WHERE r.node_id = nodes.id AND {supplies.IS_GPUS} AND r.total > 0))
+        AS had_gpus""",
 )
 
 

@@ -129,7 +129,7 @@ HELD = Sql("""
     SELECT c.instance_uuid, i.namespace, i.name FROM charges c LEFT JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.id LIMIT :limit
 """)
-_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_gpu_pools", "node_resources")
+_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_resources")
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
 
 

@@ -13,22 +13,28 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Batch, Source, Sql, each
 from fleet.model import custom_resources
 from fleet.model.errors import Conflict
+from fleet.model.gpu_inventory import GPUS
 from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.supply import NO_NODE, Declarer, Supply
 
 # In the order of `Supply`. One JSON array costs the driver less than nine columns (see `WideSelect`).
 COLUMNS = "r.node_id, r.name, r.total, COALESCE(s.used, r.used), r.part, r.whole, r.cell, r.shared, r.declared_by"
 WITH_SHARED = f"LEFT JOIN node_resources s ON s.node_id = {NO_NODE} AND s.name = r.shared AND s.part = ''"
-OF_NODES = Sql(f"SELECT JSON_ARRAY({COLUMNS}) FROM node_resources r {WITH_SHARED} WHERE r.node_id IN :nodes")
+# The count of whole cards, or that of a MIG profile. Whether a request can use such a count depends on the node's
+# cards, so only `capacity/gpus.py` reads these rows, together with the cards. The range lets the primary key serve.
+IS_GPUS = f"(r.name = '{GPUS}' OR r.name BETWEEN '{GPUS}:' AND '{GPUS};')"
+OF_NODES = Sql(f"""
+    SELECT JSON_ARRAY({COLUMNS}) FROM node_resources r {WITH_SHARED} WHERE r.node_id IN :nodes AND NOT {IS_GPUS}
+""")
 # Every write sets `updated_at`; the mask keeps its sum within 64 bits. Two writes can have the same time in SQLite.
-FINGERPRINTS = Sql("""
+FINGERPRINTS = Sql(f"""
     SELECT JSON_ARRAY(node_id, COUNT(*), SUM(updated_at & 1099511627775), SUM(used), SUM(total))
-    FROM node_resources WHERE node_id IN :nodes GROUP BY node_id
+    FROM node_resources r WHERE node_id IN :nodes AND NOT {IS_GPUS} GROUP BY node_id
 """)
 WITH_DEVICES = Sql("SELECT DISTINCT node_id FROM node_resources WHERE name IN :names AND part <> '' AND total > 0")
-NAMES = Sql("""
+NAMES = Sql(f"""
     SELECT DISTINCT r.name FROM node_resources r JOIN nodes n ON n.id = r.node_id
-    WHERE r.declared_by <> '' AND n.state <> 'deleted'
+    WHERE r.declared_by <> '' AND n.state <> 'deleted' AND NOT {IS_GPUS}
 """)
 LOCKED = Sql(f"SELECT node_id, used FROM node_resources WHERE node_id IN :nodes AND name = '{LOCKED_MEMORY}'")
 _DECLARED = ("total", "whole", "cell", "shared", "declared_by")

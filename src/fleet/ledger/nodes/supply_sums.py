@@ -11,7 +11,8 @@ from fleet.model.supply import Supply
 OF_NODES = Sql(f"""
     SELECT JSON_ARRAY(r.node_id, r.name, SUM(r.total), SUM(COALESCE(s.used, r.used)), '', 0, NULL, MAX(r.shared),
         MAX(r.declared_by))
-    FROM node_resources r {supplies.WITH_SHARED} WHERE r.node_id IN :nodes GROUP BY r.node_id, r.name
+    FROM node_resources r {supplies.WITH_SHARED}
+    WHERE r.node_id IN :nodes AND NOT {supplies.IS_GPUS} GROUP BY r.node_id, r.name
 """)
 
 

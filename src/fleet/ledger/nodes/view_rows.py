@@ -46,17 +46,18 @@ CHANGED = Sql(f"""
     FROM tasks WHERE kind = 'make_room' AND node = '' AND active = 1 AND deadline_at > {{now}}
     UNION ALL SELECT JSON_ARRAY('now', {{now}})
 """)
-GPUS_CHANGED = Sql("""
-    SELECT t.now_us, g.node_id FROM (SELECT {now} AS now_us) t LEFT JOIN (
+GPUS_CHANGED = Sql(f"""
+    SELECT t.now_us, g.node_id FROM (SELECT {{now}} AS now_us) t LEFT JOIN (
         SELECT node_id FROM node_gpus WHERE updated_at > :since
-        UNION SELECT node_id FROM node_gpu_pools WHERE updated_at > :since) g ON g.node_id IS NOT NULL
+        UNION SELECT node_id FROM node_resources r WHERE updated_at > :since AND {supplies.IS_GPUS}) g
+    ON g.node_id IS NOT NULL
 """)
 # All supplies of the nodes on which one has changed, and all shared counters. At least one row returns, for the time.
 SUPPLIES_CHANGED = Sql(f"""
     SELECT JSON_ARRAY({supplies.COLUMNS}, t.now_us)
     FROM (SELECT {{now}} AS now_us) t
     JOIN (SELECT node_id FROM node_resources WHERE updated_at > :since UNION SELECT {NO_NODE}) c
-    LEFT JOIN node_resources r ON r.node_id = c.node_id {supplies.WITH_SHARED}
+    LEFT JOIN node_resources r ON r.node_id = c.node_id AND NOT {supplies.IS_GPUS} {supplies.WITH_SHARED}
 """)
 _RECORDS = f"""
     SELECT n.id AS node_id, n.name, n.labels, n.region, n.arch, n.backend, n.sleepy_pool, n.max_instances, n.worker,

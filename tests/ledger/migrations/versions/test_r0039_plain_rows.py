@@ -8,12 +8,16 @@ from typing import Any
 import pytest
 from sqlalchemy import JSON, MetaData, String, Table
 
+from fleet.ledger.capacity import gpus
+from fleet.ledger.capacity.gpus import GpuPool
 from fleet.ledger.db import ledger_format, migrate
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import abilities, supplies
 from fleet.ledger.records import images, instances
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
+from fleet.model.domain import MigrationEndpoint
 from fleet.model.task import TaskKind
 from tests.support.ledger.fleet_setup import execute, rows
 
@@ -74,6 +78,20 @@ def add_tasks(db: Database) -> None:
     insert(db, "task_moves", task_id="rebalance", position=1, state="cancelled", details={"plan": 2})
 
 
+def add_nodes(db: Database) -> None:
+    worker = {
+        "landing": {"uri": "qemu+tls://n1/system"},
+        "landing_cpus": {"shared_cpus": "0-7", "unshared_cells": [1]},
+        "landing_pools": {"bulk": "/srv/bulk"},
+        "landing_access": {"vms": "<source/>"},
+    }
+    insert(db, "nodes", id=1, name="n1", worker=worker)
+    insert(db, "nodes", id=2, name="n2", worker={"landing": None})
+    insert(db, "node_gpu_pools", node_id=1, profile="", total=2, used=3)
+    insert(db, "node_gpu_pools", node_id=1, profile="1g.10gb", total=7, used=1)
+    insert(db, "node_resources", node_id=1, name="gpus-spare", total=5, declared_by="api")
+
+
 @pytest.fixture
 def old(ledger_url: str) -> Iterator[Database]:
     with closing(Database(ledger_url)) as db:
@@ -129,12 +147,27 @@ def check_tasks(db: Database) -> None:
     assert by_id["room"].params == {"since": 1}
 
 
+def check_nodes(db: Database) -> None:
+    assert {node.name: node.endpoint for node in abilities.listing(db)} == {
+        "n1": MigrationEndpoint(
+            uri="qemu+tls://n1/system",
+            shared_cpus="0-7",
+            unshared_cells=(1,),
+            pools={"bulk": "/srv/bulk"},
+            network_access={"vms": "<source/>"},
+        ),
+        "n2": None,
+    }
+    assert gpus.of_node(db, 1).pools == {"": GpuPool(total=2, used=3), "1g.10gb": GpuPool(total=7, used=1)}
+    assert [supply.name for supply in supplies.of_nodes(db, [1])[1]] == ["gpus-spare"]
+
+
 def test_rows_keep_their_meaning(old: Database) -> None:
     """One test, because the migration takes longer than all checks."""
-    for add in (add_keys, add_images, add_instances, add_tasks):
+    for add in (add_keys, add_images, add_instances, add_tasks, add_nodes):
         add(old)
 
     upgrade_twice(old)
 
-    for check in (check_keys, check_images, check_instances, check_tasks):
+    for check in (check_keys, check_images, check_instances, check_tasks, check_nodes):
         check(old)

@@ -86,7 +86,6 @@ sf_mariadb_table_grants:
   namespaces: {api: *no_delete, reconciler: [SELECT, INSERT, UPDATE:created_at]}
   networks: {api: *all, reconciler: [SELECT, UPDATE:last_address, UPDATE:second_last_address]}
   node_blocks: {api: *no_delete, reconciler: *no_delete}
-  node_gpu_pools: {api: *all, reconciler: *all}
   node_gpus: {api: *all, reconciler: *all}
   node_labels: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT]}
   node_load: {api: [SELECT, DELETE], reconciler: [SELECT, INSERT, DELETE]}

@@ -29,6 +29,8 @@ def upgrade() -> None:
     _name_instance_states()
     _name_waits()
     _name_tasks_and_moves()
+    _merge_gpu_counts()
+    rewrite("nodes", _worker, key=("id",), documents=("worker",), where="worker IS NOT NULL")
 
 
 def _has_table(table: str) -> bool:
@@ -113,3 +115,28 @@ def _rebalance(row: Row) -> Row | None:
     """Only the reconciler of 0.1.0 read this summary of the fleet."""
     params = {name: value for name, value in row["params"].items() if name not in FLEET_SUMMARY}
     return None if params == row["params"] else {"params": params}
+
+
+def _merge_gpu_counts() -> None:
+    """GPUs that a node only counts had their own table, in which the empty profile meant whole cards."""
+    if not _has_table("node_gpu_pools"):
+        return
+    of_profile = "'gpus:' || profile" if op.get_bind().dialect.name == "sqlite" else "CONCAT('gpus:', profile)"
+    op.execute(f"""
+        REPLACE INTO node_resources (node_id, name, part, total, used, declared_by, updated_at)
+        SELECT node_id, CASE profile WHEN '' THEN 'gpus' ELSE {of_profile} END, '', total, used, 'api', updated_at
+        FROM node_gpu_pools
+    """)
+    op.drop_table("node_gpu_pools")
+
+
+def _worker(row: Row) -> Row | None:
+    """The newer fields of a node's migration endpoint lay beside `landing`, and only if they were set."""
+    worker = dict(row["worker"] or {})
+    if not worker.get("landing"):
+        return None
+    endpoint = {"shared_cpus": "", "unshared_cells": [], "pools": {}, "network_access": {}, **worker["landing"]}
+    endpoint |= worker.pop("landing_cpus", {})
+    endpoint["pools"] = worker.pop("landing_pools", endpoint["pools"])
+    endpoint["network_access"] = worker.pop("landing_access", endpoint["network_access"])
+    return {"worker": worker | {"landing": endpoint}}
