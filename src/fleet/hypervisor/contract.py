@@ -84,12 +84,12 @@ class DomainSpec(HasRecord):
     portable_seed: bool = False  # whether it may be of version 5
     new_machine_id: bool = False  # it is a clone, whose seed replaces the /etc/machine-id of its original
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
-    seed_utc_offset_seconds: int | None = None  # of the dates in its seed; compat(0.3.0): None is the node's own zone
+    seed_utc_offset_seconds: int | None = None  # of its seed's dates; stored(0.3.0): None is the node's own zone
     machine: str = ""  # a versioned machine type; empty: the node's newest
     cpu_model: str = "host-model"
     board_version: int = FIRST_BOARD_VERSION
     virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
-    panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
+    panic_device: bool = False  # stored(0.1.0): its guests have none, and never get one
     request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
     revision: int | None = None  # this and the next two are stored likewise
     protected: bool = False
