@@ -115,12 +115,13 @@ def offer_wheels(site: PrivateNetwork) -> None:
     shutil.copytree(images.wheelhouse(REFERENCE["c1"]), site.folder / "shared/wheels", dirs_exist_ok=True)
 
 
-def write_inventory(site: PrivateNetwork, page: str, heading: str) -> None:
+def write_inventory(site: PrivateNetwork, page: str, heading: str, **further: object) -> None:
     [write] = blocks(page, heading)
     shell(site, write)
     offer_wheels(site)
     inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
-    values = SMALL_HOSTS | {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
+    values = SMALL_HOSTS | further
+    values |= {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
     fence = inventory["hypervisors"]["vars"].get("sf_fence")
     if fence:
         fence["options"]["cipher"] = 3  # ipmi_sim does not say which ciphers it has
@@ -158,9 +159,9 @@ def install_checklist(site: PrivateNetwork) -> None:
     shell(site, log_in)
 
 
-def install_from(site: PrivateNetwork, checkout: Path) -> None:
+def install_from(site: PrivateNetwork, checkout: Path, **further: object) -> None:
     """The checkout's wheel must be beside the inventory."""
-    write_inventory(site, PAGE, "2. Write the inventory")
+    write_inventory(site, PAGE, "2. Write the inventory", **further)
     shell(site, f"cd {checkout}/deploy/ansible\nansible-playbook -i ~/fleet-site/hosts.yml site.yml")
 
 

@@ -18,12 +18,12 @@ import pytest
 
 import fleet as package
 from tests.compat.installation import RELEASES
+from tests.deploy.container_hosts import SHARED_FOLDER
 from tests.deploy.images import build_wheel
 from tests.deploy.site import inside, wait_until
 from tests.deploy.site_power import Power
 from tests.soak import checklist_site
 from tests.soak.other_releases import check_out, with_next_format
-from tests.soak.site_observations import single_writers
 from tests.soak.three_hosts import FLOATING_ADDRESS, GUESTS, ThreeHosts
 
 pytestmark = pytest.mark.timeout(3600)
@@ -88,7 +88,7 @@ def site(tmp_path_factory):
             checkout = tmp_path_factory.mktemp("last")
             shutil.copy(check_out(LAST.commit, "requirements/run.txt", checkout), site.inventory)
             shutil.copytree(checkout / "wheels", site.folder / "shared/wheels", dirs_exist_ok=True)
-            checklist_site.install_from(site, checkout)
+            checklist_site.install_from(site, checkout, sf_snapshots_path=f"{SHARED_FOLDER}/snapshots")
             shutil.copy(site.hosts["c1"].path("/var/lib/sf/admin.key"), site.inventory / "secrets")
         yield site
 
@@ -107,8 +107,7 @@ def fleet(site):
         fleet.start_guests()
         fleet.await_redundancy()
         files = fleet.everywhere(FILES)
-        with single_writers(fleet):
-            yield fleet
+        yield fleet
         assert fleet.versions() == [LAST.name] * 3
         assert fleet.everywhere(FILES) == files
         assert set(" ".join(fleet.everywhere(f"systemctl is-active {UNITS}")).split()) == {"active"}

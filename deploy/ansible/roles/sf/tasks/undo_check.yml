@@ -28,7 +28,8 @@
     - name: Require the host that has the backup  # noqa: run-once[task] - the plays use the linear strategy
       ansible.builtin.assert:
         that: sf_backup_hosts != []
-        fail_msg: the upgrade's backup is {{ sf_ledger.archive }} on {{ sf_ledger.host }}; the run must include that host
+        fail_msg: >-
+          the upgrade's backup is {{ sf_ledger.archive }} on {{ sf_ledger.host }}; the run must include that host
         quiet: true
       when: sf_loads_backup
       run_once: true
@@ -46,7 +47,8 @@
       ansible.builtin.assert:
         that: sf_running == []
         fail_msg: >-
-          this rollback switches all hosts at once; nothing was changed. Let --limit include {{ sf_running | join(', ') }}
+          this rollback switches all hosts at once; nothing was changed.
+          Let --limit include {{ sf_running | join(', ') }}
         quiet: true
       vars:
         sf_running: >-

@@ -3,7 +3,11 @@
 
 sf_checkout: "{{ role_path }}/../../../.."
 # The script of this checkout, for hosts that have an older one or none.
-sf_deploy: [bash, -c, "{{ lookup('ansible.builtin.file', sf_checkout ~ '/deploy/ansible/roles/sf/files/sf-deploy') }}", sf-deploy]
+sf_deploy:
+  - bash
+  - -c
+  - "{{ lookup('ansible.builtin.file', sf_checkout ~ '/deploy/ansible/roles/sf/files/sf-deploy') }}"
+  - sf-deploy
 sf_fleet: [/opt/sf/sf-deploy, fleet]
 
 sf_control_daemons: "{{ ['sf-api', 'sf-reconciler'] if 'control' in group_names else [] }}"
