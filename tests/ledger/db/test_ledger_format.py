@@ -1,9 +1,11 @@
 """A release uses only a ledger of its own format."""
 
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+from fleet.cli import app
 from fleet.ledger.db import database, ledger_format, migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
@@ -33,6 +35,20 @@ def test_a_daemon_does_not_start_on_another_format(sqlite_ledger_url: str, other
         set_format(db, other)
         with pytest.raises(DatabaseUnavailable, match=advice):
             schema_ready(db)
+
+
+def test_a_command_changes_no_ledger_of_another_format(
+    sqlite_ledger_url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    config = tmp_path / "config"
+    config.write_text(f"DATABASE_URL={sqlite_ledger_url}\n")
+    with closing(Database(sqlite_ledger_url)) as db:
+        set_format(db, "r9999")
+
+        assert app.run(["ctl", "set-config", "AUTO_EVACUATE", "true", "--config", str(config)]) != 0
+
+        assert "upgrade this host" in " ".join(capsys.readouterr().err.split())
+        assert rows(db, "SELECT name FROM config WHERE name = 'AUTO_EVACUATE'") == []
 
 
 def test_a_newer_ledger_is_not_migrated(sqlite_ledger_url: str) -> None:

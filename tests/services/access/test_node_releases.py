@@ -140,6 +140,15 @@ def test_node_stays_refused_while_one_of_its_daemons_is_old(site):
     assert site.caller("n2").node_release == RELEASE
 
 
+def test_refusal_and_upgrade_work_on_each_database(db_url, tmp_path, redis_url):
+    with closing(Site(tmp_path, db_url, redis_url)) as site:
+        site.refuse("n1")
+        assert [condition.id for condition in site.conditions()] == ["node_outdated:n1"]
+
+        site.call("n1", RELEASE, "ping")
+        assert (site.conditions(), nodes.get(site.db, "n1").daemon_release) == ([], RELEASE)
+
+
 def test_usual_call_costs_no_statement():
     caller = Caller(namespace="", node="n1", node_id=1, node_release=RELEASE)
     db = Mock(spec=[])  # any use raises

@@ -105,6 +105,24 @@ def test_pause_counts_against_nothing(site, seconds):
     assert site.count("operations WHERE state IN ('failed', 'cancelled')") == 0
 
 
+def test_waiting_create_keeps_its_time(db_url, tmp_path, redis_url):
+    with closing(Site(tmp_path, db_url, redis_url, node_count=4)) as site:
+        with time_travel.ago(site.db, DAY_SECONDS):
+            site.elect()
+            site.sample_all()
+            site.fill(1, disk_gb=600)
+            waiting = site.accept("waits", disk_gb=600, wait_for_capacity_seconds=600, placement={"node": "n1"})
+            overview.store_sums(site.db, site.lease)
+            leases.drop(site.db, site.lease)
+
+        pauses.end(site.db)
+
+        instance = site.instance(waiting.uuid)
+        assert instance.state == "pending"
+        assert instance.wait_deadline_at_us - NOW.scalar(site.db) > 600 * 1_000_000
+        assert pauses.awaits_nodes(site.db)
+
+
 def test_crash_is_no_pause(site):
     site.stop_all(DAY_SECONDS, is_clean=False)
 

@@ -35,7 +35,7 @@ SINCE_RESIGNATION = Sql(f"""
 POSTPONEMENTS: Final = (
     Sql("""
         UPDATE instances SET wait_deadline_at = wait_deadline_at + :lost_us
-        WHERE state = 'creating' AND node_id IS NULL AND wait_deadline_at > :began_at
+        WHERE state = 'pending' AND wait_deadline_at > :began_at
     """),
     Sql("""
         UPDATE operations SET deadline_at = deadline_at + :lost_us
