@@ -5,6 +5,7 @@ it must recognize the rows that it has rewritten already.
 """
 
 import json
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -53,6 +54,8 @@ def rewrite(
     conn = op.get_bind()
     is_this_row = " AND ".join(f"{name} = :key_{name}" for name in key)
     for rows in batches(table, key=key, columns=columns, documents=documents, where=where):
+        # Rows with the same columns share a statement: on Galera, each statement first checks the writer.
+        updates = defaultdict(list)
         for row in rows:
             changes = changes_of(row)
             if not changes:
@@ -60,7 +63,9 @@ def rewrite(
             assignments = ", ".join(f"{name} = :{name}" for name in changes)
             values = {name: encoded(value) if name in documents else value for name, value in changes.items()}
             values |= {f"key_{name}": row[name] for name in key}
-            conn.execute(text(f"UPDATE {table} SET {assignments} WHERE {is_this_row}"), values)
+            updates[f"UPDATE {table} SET {assignments} WHERE {is_this_row}"].append(values)
+        for statement, values_of_rows in updates.items():
+            conn.execute(text(statement), values_of_rows)
 
 
 def encoded(document: Any) -> str | None:
