@@ -129,5 +129,13 @@ def test_stored_marks_name_a_release() -> None:
     refuse(f"{path}: stored({named}) must name one of {releases}" for path, named in marks if named not in releases)
 
 
+def test_no_code_is_marked_as_serving_an_earlier_release() -> None:
+    refuse(
+        f"{path}: delete the code, or mark it `stored` if it reads what users have stored"
+        for path in files()
+        if re.search(r"\bcompat\(", text_of(path))
+    )
+
+
 def test_changelog_has_the_version() -> None:
     assert f"\n## {fleet.__version__}\n" in text_of(Path("CHANGELOG.md"))
