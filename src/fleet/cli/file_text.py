@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 _DECLARATION: Final = re.compile(rb"""encoding\s{0,9}=\s{0,9}["']?([\w-]{1,40})""", re.IGNORECASE)
-_CODE_PAGE: Final = re.compile(r"cp\d+|iso8859.*|shift_jis.*|euc_.*|gb.*|big5.*|koi8.*")
+_CODE_PAGE: Final = re.compile(r"cp\d+|iso8859.*|shift_jis.*|euc_.*|gb.*|big5.*|koi8.*|mac-.*")
 # Under these labels, Windows writes its own code pages, which have more characters.
 _WINDOWS_CODE_PAGES: Final = {
     "shift_jis": "cp932",
@@ -30,9 +30,12 @@ def decode(content: bytes) -> str:
     from charset_normalizer import from_bytes  # most commands read no such file
 
     unmarked = _UTF_16_BY_ZERO_AT.get(content.find(b"\0", 0, 2), "utf_8")
+    code_page = _code_page_of(content)
+    # The library would prefer Latin-1 to a character set of the classic Mac, in which any bytes are valid too.
+    last_resort = code_page if code_page.startswith("mac-") else "latin_1"
     matches = from_bytes(
         content,
-        cp_isolation=["utf_32", "utf_16", unmarked, _code_page_of(content), "latin_1"],
+        cp_isolation=["utf_32", "utf_16", unmarked, code_page, last_resort],
         preemptive_behaviour=False,
         steps=1,
         chunk_size=1,

@@ -24,6 +24,7 @@ DECLARED = [
     ("Сервер", "windows-1251", "cp1251"),
     ("Łódź", "ISO-8859-2", "iso8859_2"),
     ("Διακομιστής", "windows-1253", "cp1253"),
+    ("Büro", "macintosh", "mac_roman"),
     ("เครื่อง", "TIS-620", "tis_620"),
 ]
 # An editor leaves the declaration as it was.
