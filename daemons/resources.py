@@ -27,10 +27,10 @@ from fleet.agent.drivers import (
 from fleet.agent.panic_watch import PanicWatch
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.agent.scratch_watch import ScratchWatch
+from fleet.certificates import GALERA_CERTIFICATE, HOST_CERTIFICATE, has_stock
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
-from fleet.measure.certificates import GALERA_CERTIFICATE, HOST_CERTIFICATE, has_stock
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
 from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
 from fleet.measure.load_meter import LoadMeter

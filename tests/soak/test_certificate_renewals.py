@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.measure.certificates import parse_chain, read_chain
+from fleet.certificates import parse_chain, read_chain
 from tests.deploy.container_hosts import qemu_pids
 from tests.deploy.site import inside, wait_until
 from tests.soak import checklist_site

@@ -14,7 +14,7 @@ from typing import Final
 from urllib.error import HTTPError
 
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.images.http import head_url, put_file
+from fleet.image_http import head_url, put_file
 from fleet.services.base.calls import ControlPlane
 from fleet.services.images.copies import added_by_url
 from fleet.telemetry import get_logger, logged_errors

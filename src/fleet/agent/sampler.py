@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from fleet.backoff import Backoff, phase
+from fleet.certificates import earliest_expiry
 from fleet.hypervisor.contract import Hypervisor
-from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.hardware.meter import HardwareMeter

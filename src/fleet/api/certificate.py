@@ -45,7 +45,7 @@ class ServedCertificate:
     def expiry(self) -> int | None:
         """In seconds since 1970. A renewed file counts only once it is served."""
         # sf-api loads its certificate before it has prepared the environment for numpy, which this import brings.
-        from fleet.measure.certificates import expiry_of, parse_chain  # noqa: PLC0415
+        from fleet.certificates import expiry_of, parse_chain  # noqa: PLC0415
 
         try:
             chain = parse_chain(self._pem)

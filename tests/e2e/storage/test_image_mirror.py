@@ -12,7 +12,7 @@ import pytest
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX
+from fleet.image_http import SILENCE_SECONDS_MAX
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
 from fleet.model.errors import DatabaseUnavailable

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO, Final
 from urllib.error import HTTPError, URLError
 
-from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX, holder_first, open_url
+from fleet.image_http import SILENCE_SECONDS_MAX, holder_first, open_url
 from fleet.model.copy_deadline import CopyDeadline
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
 from fleet.model.image import Image, ImageFile, ImageFormat, without_queries

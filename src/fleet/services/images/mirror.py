@@ -21,7 +21,7 @@ from typing import Final
 from urllib.error import HTTPError
 
 from fleet.backoff import Backoff
-from fleet.hypervisor.images.http import holder_first, open_url, post_url
+from fleet.image_http import holder_first, open_url, post_url
 from fleet.ledger.records import images
 from fleet.ledger.records.images import NeededFile
 from fleet.model.errors import Conflict

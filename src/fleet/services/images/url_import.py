@@ -11,7 +11,7 @@ from http.client import HTTPException
 from typing import Final
 from urllib.error import HTTPError
 
-from fleet.hypervisor.images.http import open_url
+from fleet.image_http import open_url
 from fleet.model.copy_deadline import GRACE_SECONDS, CopyDeadline
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile

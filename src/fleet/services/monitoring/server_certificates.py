@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import URL
 
+from fleet.certificates import Validity, parse_chain
 from fleet.ledger.db import replication
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.measure.certificates import Validity, parse_chain
 from fleet.queue import redundancy
 from fleet.queue.connection import connect
 from fleet.services.base.context import Context

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from fleet.certificates import earliest_expiry
 from fleet.hypervisor.libvirt.pki import certificate_paths
-from fleet.measure.certificates import earliest_expiry
 from tests.support.api.certificates import certificate_until, write_pair
 
 DAY = 86_400

@@ -9,7 +9,7 @@ from urllib.request import Request
 
 import pytest
 
-from fleet.hypervisor.images.http import _Redirects, open_url
+from fleet.image_http import _Redirects, open_url
 from tests.hypervisor.image_files import serving
 
 
