@@ -8,13 +8,13 @@ from typing import NamedTuple
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.guest_files import write_guest_files
 from fleet.hypervisor.libvirt.host import read_host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.elements import remove
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.network import parse_networks
 from fleet.model.units import GIB, MIB
 from fleet.storage.home import GuestHome

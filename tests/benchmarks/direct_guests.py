@@ -16,12 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.boot.guest_files import seed
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.host import Host, read_host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.network import parse_networks
 from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2

@@ -8,13 +8,13 @@ from typing import Any
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.guest_files import write_guest_files
 from fleet.hypervisor.libvirt.host import newer_flag, read_host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.network import parse_networks
 from fleet.storage.directory.disk_files import all_disk_files
 from fleet.storage.home import GuestHome

@@ -12,10 +12,10 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from fleet.client import Client
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.capacity import cluster
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.abilities import Abilities
 from fleet.model.features import Feature
 from fleet.model.storage_pools import PoolSample, resource_name
 from fleet.model.units import GIB

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
+from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.domain import DomainRecord, DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.guest_info import GuestInfo
 from fleet.model.hardware import Assignment
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 

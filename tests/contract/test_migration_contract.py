@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, Hypervisor, MigrationSpec
+from fleet.hypervisor.contract import Hypervisor, MigrationSpec
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.domain import DomainState, MigrationEndpoint
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains

@@ -11,10 +11,11 @@ import pytest
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import StoredFile
-from fleet.hypervisor.contract import DiskSource, DomainSpec, Hypervisor
+from fleet.hypervisor.contract import DiskSource, Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import ImageFormat
 from fleet.model.progress import never, no_progress

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 
 BOOT_SECONDS_MAX = 120
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"

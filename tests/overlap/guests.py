@@ -3,10 +3,8 @@
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from fleet.hypervisor.contract import (
-    DomainSpec,
-)
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.rescue import Rescue
 

@@ -9,12 +9,16 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from fleet.hypervisor import hardware_rules
-from fleet.hypervisor.contract import DEFAULT_GRACE, Abilities, ConsolePart, DomainSpec, GuestInfo
+from fleet.hypervisor.contract import DEFAULT_GRACE
+from fleet.model.abilities import Abilities
+from fleet.model.console_log import ConsolePart
 from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, GuestTraits, MigrationEndpoint, PauseReason, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
 from fleet.model.image import ImageFormat

@@ -12,12 +12,14 @@ from pydantic import ValidationError
 
 from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
+from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.facts import Machine
 from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FleetError, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Image
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LEASE_SECONDS, LeasedOperation, WorkResult

@@ -2,7 +2,7 @@
 
 from fleet.agent import discs, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import DomainSpec
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import CHANGING_STEP, WorkResult
 from fleet.model.operation_params import DiscParams

@@ -11,7 +11,7 @@ from dataclasses import replace
 from fleet.agent import discs, restore, safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
-from fleet.hypervisor.contract import DomainSpec
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import OperationLeaseLost
 from fleet.model.operation import CREATING_STEP, WorkResult

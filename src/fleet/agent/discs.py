@@ -9,7 +9,7 @@
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import DomainSpec
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.image import Image
 from fleet.services.operations.boot import missing_discs

@@ -12,9 +12,9 @@ from dataclasses import replace
 
 from fleet.agent import clean, discs, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult

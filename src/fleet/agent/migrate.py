@@ -10,7 +10,8 @@ from contextlib import suppress
 
 from fleet.agent import discs, hardware, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import ConsolePart, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.model.console_log import ConsolePart
 from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused

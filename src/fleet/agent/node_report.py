@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from fleet.hypervisor.contract import Abilities
+from fleet.model.abilities import Abilities
 from fleet.model.guest import Guest
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.node import node_report

@@ -15,12 +15,13 @@ from typing import Final
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.drivers import IMAGES_FOLDER, reservations_of
 from fleet.config import Settings
-from fleet.hypervisor.contract import DomainSpec, Hypervisor
+from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.images.cache import missing_bytes
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.measure.facts import Machine
 from fleet.measure.memory import memory_fields
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.network import parse_networks
 from fleet.model.units import GIB

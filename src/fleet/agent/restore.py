@@ -6,7 +6,8 @@ from functools import partial
 from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.stored_disks import disk_source
-from fleet.hypervisor.contract import DiskSource, DomainSpec
+from fleet.hypervisor.contract import DiskSource
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.model.progress import never

@@ -9,7 +9,7 @@ from functools import partial
 
 from fleet.agent import discs, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import DomainSpec
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.operation import CREATING_STEP, REPLACING_STEP, WorkResult
 from fleet.model.operation_params import RevivalParams

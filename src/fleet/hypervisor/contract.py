@@ -13,23 +13,24 @@ A method that removes or replaces a disk on shared storage raises DISK_LOCKED wh
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from threading import Event
-from typing import Final, Protocol, Self
+from typing import Final, Protocol
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.copy import ReadableDisk
-from fleet.model.board import FIRST_BOARD_VERSION
-from fleet.model.disk_identity import DiskIds
+from fleet.model.abilities import Abilities
+from fleet.model.console_log import ConsolePart
 from fleet.model.disk_move import SwitchSigns
-from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.display import NoScreen
-from fleet.model.domain import Domain, DomainRecord, GuestTraits, HasRecord, MigrationEndpoint
-from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
+from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
+from fleet.model.domain_spec import DomainSpec
+from fleet.model.driver_errors import refused
+from fleet.model.guest_info import GuestInfo
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
-from fleet.model.image import Firmware, Image, ImageFormat
-from fleet.model.interfaces import Interface
+from fleet.model.image import Image
 from fleet.model.keyboard import KeyPress
 from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
@@ -38,122 +39,7 @@ from fleet.model.operation_params import Displacement
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
-from fleet.model.stored_request import StoredRequest
-from fleet.model.virtual_hardware import DRIVE_COUNT, VirtualHardware
 from fleet.storage.incoming import IncomingFile
-
-PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
-SCREENSHOT_SECONDS: Final = 8
-OPEN_SCREEN_SECONDS: Final = 10
-SCREENSHOT_BYTES_MAX: Final = 16 * 1024**2
-PNG_SIGNATURE: Final = b"\x89PNG\r\n\x1a\n"
-PNG_END: Final = b"IEND\xaeB`\x82"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DomainSpec(HasRecord):
-    uuid: str  # of the instance
-    name: str
-    cpus: int
-    memory_mb: int
-    disk_gb: int  # of the root disk
-    pool: str = DEFAULT_POOL  # of the root disk
-    data_disks: tuple[Disk, ...] = ()
-    unconfirmed_disks: tuple[str, ...] = ()  # their files may be missing or smaller, because a change was cut short
-    image: str = ""
-    gpus: int = 0
-    gpu_profile: str = ""
-    gpu_uuids: tuple[str, ...] = ()  # exactly these cards or slices; empty on a node that only counts its GPUs
-    gpu_addresses: Mapping[str, str] = field(default_factory=dict)  # PCI addresses of whole cards, by uuid
-    gpu_holders: Mapping[str, str] = field(default_factory=dict)  # the `CardHolder` of cards that the host uses
-    hardware: Assignment = NO_HARDWARE
-    namespace: str = ""
-    starts: bool = True  # False: `create` only defines the domain
-    reuses_disk: bool = False  # all its disks hold data already
-    reused_disks: tuple[str, ...] = ()  # these do
-    boot: Image | None = None  # None: an empty disk, unless it has `own_disk`
-    own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
-    own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
-    had_tpm: bool = False  # a TPM was made for its disk, so only its owner may have another made
-    discs: tuple[Image | None, ...] = ()  # by drive; None, or no entry: the drive is empty
-    ssh_keys: tuple[str, ...] = ()
-    user_data: str = ""
-    networks: tuple[str, ...] = ()  # empty: the node's first network
-    interfaces: tuple[Interface, ...] = ()  # one for each network; empty: version 1 of `model/interfaces.py`
-    gateway_routes: bool = False  # whether its seed may be of version 3
-    portable_seed: bool = False  # whether it may be of version 5
-    new_machine_id: bool = False  # it is a clone, whose seed replaces the /etc/machine-id of its original
-    host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
-    seed_utc_offset_seconds: int | None = None  # of its seed's dates; stored(0.3.0): None is the node's own zone
-    machine: str = ""  # a versioned machine type; empty: the node's newest
-    cpu_model: str = "host-model"
-    board_version: int = FIRST_BOARD_VERSION
-    virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
-    panic_device: bool = False  # stored(0.1.0): its guests have none, and never get one
-    request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
-    revision: int | None = None  # this and the next two are stored likewise
-    protected: bool = False
-    user_data_sha256: str = ""
-    disk_ids: DiskIds | None = None  # see `DomainRecord`
-
-    @property
-    def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb, self.data_disks, self.pool)
-
-    @property
-    def pools(self) -> tuple[str, ...]:
-        return pools_with_files(self.disks)
-
-    @property
-    def disks_with_data(self) -> tuple[Disk, ...]:
-        return tuple(disk for disk in self.disks if self.reuses_disk or disk.name in self.reused_disks)
-
-    @property
-    def needed_image(self) -> Image | None:
-        """The image whose files the node must have."""
-        if self.own_disk and self.boot is not None and self.boot.format is not ImageFormat.KERNEL:
-            return None
-        return self.boot
-
-    @property
-    def firmware(self) -> Firmware:
-        if self.own_disk:
-            return self.own_firmware
-        if self.boot is not None:
-            return self.boot.firmware
-        return self.virtual_hardware.disk_firmware or Firmware.BIOS
-
-    @property
-    def virtual_hardware(self) -> VirtualHardware:
-        return VirtualHardware.of(self.request)
-
-    @property
-    def variables_reset(self) -> str:
-        """The id of a pending reset of its UEFI variables, if any."""
-        return self.request.get("variables_reset", "")
-
-    def disc_in(self, drive: int) -> Image | None:
-        """Drives count from 1."""
-        return dict(enumerate(self.discs, start=1)).get(drive)
-
-    def with_disc(self, drive: int, disc: Image | None) -> Self:
-        discs = [self.disc_in(number) for number in range(1, DRIVE_COUNT + 1)]
-        discs[drive - 1] = disc
-        return replace(self, discs=tuple(discs))
-
-    def require_vcpus(self, limit: int | None) -> None:
-        if limit is not None and self.cpus > limit:
-            raise unfit_request(f"{self.name} asks for {self.cpus} vCPUs, one domain may have {limit}")
-
-    def require_match(self, domain: Domain) -> None:
-        """Check that an existing domain comes from an earlier attempt of the same create; its name may differ."""
-        actual = (domain.vcpus, domain.memory_mb, domain.disk_gb, list(domain.gpu_uuids))
-        wanted = (self.cpus, self.memory_mb, self.disk_gb, list(self.gpu_uuids))
-        if actual != wanted or not domain.owned or domain.adopted:
-            text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {}; asked for {}, {}, {}, {}"
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, text.format(self.uuid, *actual, *wanted))
-        if {disk.name: disk.pool for disk in domain.disks} != {disk.name: disk.pool for disk in self.disks}:
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {self.uuid} exists with other data disks or pools")
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,50 +79,6 @@ class DiskSource:
     disks: Mapping[str, StoredDisk]  # by name
     variables: IncomingFile | None = None
     before_swap: Callable[[], None] = lambda: None  # runs when all disks are ready; if it raises, nothing changes
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GuestInfo:
-    machine: str = ""
-    traits: GuestTraits = field(default_factory=GuestTraits)
-    cpu_features: tuple[str, ...] = ()  # what a migration needs of the other node; see `model/cpu_features.py`
-    panic_device: bool = False
-    board_version: int = FIRST_BOARD_VERSION
-    sata_disks: tuple[str, ...] = ()  # by name
-    addresses: tuple[str, ...] = ()  # they appear while the guest boots
-    ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
-    macs: tuple[str, ...] | None = None  # None: a simulated guest has no interfaces
-    networks: tuple[str, ...] = ()  # those of its node that it is on
-    host_name: str = ""  # in its seed
-    seed_utc_offset_seconds: int | None = None
-    io_thread: bool = False  # a start on this node puts its disks on the I/O thread
-    virtual_hardware: Mapping[str, str | bool] = field(default_factory=dict)  # see `model/present_hardware.py`
-    tpm_trouble: str = ""  # a value of `TpmTrouble`
-
-
-@dataclass(frozen=True, slots=True)
-class ConsolePart:
-    content: bytes
-    next_offset: int  # keeps growing across log rotations
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Abilities:
-    version: str
-    networks: tuple[str, ...] = ()  # the default network comes first
-    user_networks: tuple[str, ...] = ()
-    closed_networks: tuple[str, ...] = ()
-    absent_default: tuple[str, ...] = ()  # the default network, while it is down
-    same_bridge: tuple[str, ...] = ()  # as in `Offer`
-    machines: tuple[str, ...] = ()
-    cpu_models: tuple[str, ...] = ()
-    features: tuple[str, ...] = ()  # values of `Feature`
-    cpu_features: tuple[str, ...] = ()  # empty: unknown
-    emulated: bool = False  # it has no KVM
-    uefi_code: str = ""  # the path of its UEFI firmware, if it has one
-    secure_code: str = ""  # likewise, with Secure Boot
-    landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
-    no_migration: str = ""  # the reason for that
 
 
 class SerialPort(Protocol):

@@ -1,7 +1,8 @@
 """Which changes of its hardware a guest can take. Every driver follows these rules."""
 
-from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.model.domain import Domain
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import refused
 from fleet.model.hardware import NO_HARDWARE, Assignment
 

@@ -8,6 +8,7 @@ from typing import Final, Self
 _MAGIC: Final = b"fleet firmware 1"
 _HEADER: Final = struct.Struct(f">{len(_MAGIC)}sII")  # the magic, and the sizes of the TPM's state and the variables
 HEADER_BYTES: Final = _HEADER.size
+PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from fleet.agent.questions import answer_question
-from fleet.hypervisor.contract import ConsolePart
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
+from fleet.model.console_log import ConsolePart
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.queue.connection import connect
 from fleet.queue.questions import answer_questions

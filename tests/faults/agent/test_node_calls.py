@@ -23,10 +23,11 @@ from fleet.api.app import create_app
 from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase
 from fleet.config import load_settings
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events, operations
+from fleet.model.abilities import Abilities
 from fleet.model.domain import MigrationEndpoint, StopCause
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, Forbidden, InvalidRequest, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.rescue import Rescue

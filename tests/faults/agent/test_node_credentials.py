@@ -4,12 +4,13 @@ from contextlib import closing
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
+from fleet.model.abilities import Abilities
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import InvalidRequest
 from fleet.model.figures import FIGURE_MAX
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import CPUS_MAX
 from fleet.model.sample import SampleIn

@@ -13,14 +13,15 @@ from fleet.agent.questions import answer_question
 from fleet.agent.reporter import FAST_LOOK_SECONDS, LOOK_SECONDS, REPORT_SECONDS, Hint, Reporter
 from fleet.agent.sampler import RealNode, Resources
 from fleet.agent.sleep import POLL_SECONDS
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.measure import Paths, Reservations, ThisMachine
+from fleet.model.abilities import Abilities
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import ApiUnavailable
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.sizes import Size
 from fleet.queue.jobs import NOTICE

@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from fleet.agent.block_watch import BlockWatch
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.pool_setting import RbdLocation
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import open_driver

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.agent.unblocking import Unblocker
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.pool_setting import RbdLocation
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import open_driver

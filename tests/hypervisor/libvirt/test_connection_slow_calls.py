@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt import domain_list
 from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, Lane, LibvirtConnection, destroy
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.progress import never, no_progress
 from fleet.time_limit import in_thread

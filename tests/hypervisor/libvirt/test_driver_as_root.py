@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.disks.snapshot import SOCKETS_FOLDER
 from fleet.model.disks import Disk
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.progress import never, no_progress

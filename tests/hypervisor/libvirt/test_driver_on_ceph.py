@@ -9,13 +9,14 @@ from queue import Queue
 
 import pytest
 
-from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, MigrationSpec
 from fleet.hypervisor.libvirt.boot import saved_variables
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.ledger.records import images
 from fleet.model.disks import ROOT, Disk
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.operation import WorkResult

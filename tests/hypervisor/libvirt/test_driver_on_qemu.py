@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, Grace
+from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.guest.console_log import FILES
 from fleet.model.domain import DomainRecord, DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage

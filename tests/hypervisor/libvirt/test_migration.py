@@ -10,12 +10,13 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt import creation as guest_creation
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.progress import ProgressReport, no_progress
 from fleet.model.sizes import Size

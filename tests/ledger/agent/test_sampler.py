@@ -17,7 +17,6 @@ from fleet.agent.drivers import simulated_drivers
 from fleet.agent.sampler import POLL_SECONDS, PROBE_SECONDS, PUBLISH_SECONDS, RealNode, Resources, SimulatedNodes
 from fleet.backoff import phase
 from fleet.config import load_settings
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
@@ -31,6 +30,7 @@ from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
 from fleet.model.domain import Domain, DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_report import ReportedUnit, Unit

@@ -3,8 +3,8 @@
 from dataclasses import asdict
 
 from fleet.api.routers.nodes import WorkerAnswer
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.nodes import abilities, node_registry
+from fleet.model.abilities import Abilities
 from fleet.model.domain import MigrationEndpoint
 from tests.support.services.placement_setup import context, node
 

@@ -28,7 +28,6 @@ from fleet.agent.questions import answer_question
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
-from fleet.hypervisor.contract import Abilities, DomainSpec, GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.ledger.capacity import disk_charges, release
@@ -45,12 +44,15 @@ from fleet.ledger.records.history import usage
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.snapshots.disk_snapshots import keep_for
 from fleet.measure.oom_kills import OomKills
+from fleet.model.abilities import Abilities
 from fleet.model.admission import Admitted
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.fencing import FenceAction
+from fleet.model.guest_info import GuestInfo
 from fleet.model.hardware import CellOffer, DeviceGroup, HardwareOffer, PciDevice
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.request import PlacementRequest

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import instances
 from fleet.model.backtest import BacktestRequest
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.resources import Amounts

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.backup import loading
 from fleet.ledger.nodes import surveys
+from fleet.model.abilities import Abilities
 from fleet.model.domain import DomainState
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult

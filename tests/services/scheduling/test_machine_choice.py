@@ -5,11 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import InvalidRequest, WorkerSilent
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.runtime import cluster_config
 from fleet.services.scheduling.place import Refusal

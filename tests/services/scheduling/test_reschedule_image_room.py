@@ -4,10 +4,10 @@ from dataclasses import asdict
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import images
+from fleet.model.abilities import Abilities
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.request import Reason

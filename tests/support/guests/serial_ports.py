@@ -11,7 +11,7 @@ from typing import Any
 
 from fleet.agent.attach import Consoles
 from fleet.agent.questions import answer_question
-from fleet.hypervisor.contract import ConsolePart
+from fleet.model.console_log import ConsolePart
 from fleet.model.display import NoScreen
 from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.agent import preflight
-from fleet.hypervisor.contract import Abilities
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.measure.facts import MemoryFacts
+from fleet.model.abilities import Abilities
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.units import GIB, MIB
 

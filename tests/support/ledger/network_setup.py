@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.networks import changes
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
+from fleet.model.abilities import Abilities
 from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.model.interfaces import held_addresses
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context

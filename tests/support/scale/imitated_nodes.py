@@ -21,10 +21,11 @@ from pathlib import Path
 from unittest import mock
 
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.hypervisor.simulated import driver as simulated
 from fleet.measure.facts import CpuCounts, FilesystemFacts, MemoryFacts
+from fleet.model.abilities import Abilities
 from fleet.model.domain import Domain
+from fleet.model.guest_info import GuestInfo
 from fleet.model.load import GuestCounters
 
 

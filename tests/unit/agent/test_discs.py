@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import discs, migrate, stale_target
-from fleet.hypervisor.contract import DomainSpec
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import raise_if_cancelled, refused
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import MigrationStep

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import hardware
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.domain import DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
 from fleet.services.operations.boot.hardware import Equipment

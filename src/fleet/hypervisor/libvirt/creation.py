@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles, ImageCache
 from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.boot import firmware, saved_variables
@@ -28,6 +27,7 @@ from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
 from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.network import NetworkKind, NodeNetwork

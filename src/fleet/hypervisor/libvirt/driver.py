@@ -15,14 +15,10 @@ from typing import Any
 
 from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
-    Abilities,
-    ConsolePart,
     DiskCopyOut,
     DiskMoveSpec,
     DiskSource,
-    DomainSpec,
     Grace,
-    GuestInfo,
     Hypervisor,
     Keyboard,
     MigrationSpec,
@@ -75,12 +71,16 @@ from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
 from fleet.hypervisor.libvirt.xml.firmware import with_code
 from fleet.model import power_limits
+from fleet.model.abilities import Abilities
+from fleet.model.console_log import ConsolePart
 from fleet.model.disk_move import SwitchSigns
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.display import NoScreen
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.leftovers import PoolEntry, PoolPage

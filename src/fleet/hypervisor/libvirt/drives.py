@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.disk_rules import asleep
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
@@ -30,6 +29,7 @@ from fleet.hypervisor.libvirt.xml.virtual_hardware import (
     put_virtual_hardware,
     set_disc,
 )
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, refused
 
 

@@ -12,7 +12,6 @@ from typing import Any, Final
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
 from fleet.hypervisor.libvirt.boot.guest_files import write_guest_files
@@ -20,6 +19,7 @@ from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.interfaces import Interface
 from fleet.model.network import NodeNetwork

@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles, ImageCache
 from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.boot import firmware
@@ -33,6 +32,7 @@ from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.rescue import rescue_xml
 from fleet.model import power_limits
 from fleet.model.disks import ROOT
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware

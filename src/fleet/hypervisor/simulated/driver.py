@@ -17,9 +17,7 @@ from fleet.hypervisor.contract import (
     DiskCopyOut,
     DiskMoveSpec,
     DiskSource,
-    DomainSpec,
     Grace,
-    GuestInfo,
     Hypervisor,
     MigrationSpec,
 )
@@ -29,7 +27,9 @@ from fleet.hypervisor.simulated.faults import Call, FaultPlan, Wait
 from fleet.hypervisor.simulated.state import SimulatedState, read_state, write_state
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
 from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
+from fleet.model.guest_info import GuestInfo
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.present_hardware import as_fact

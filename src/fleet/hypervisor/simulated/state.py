@@ -6,10 +6,10 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.disk_rules import asleep
 from fleet.model.disks import ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.sizes import GuestSizes, Size, live_size
 from fleet.model.stored_request import without_fields

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX, DomainSpec
 from fleet.hypervisor.libvirt.boot import travelling_variables
 from fleet.hypervisor.libvirt.boot.firmware import (
     VARIABLES,
@@ -21,9 +20,11 @@ from fleet.hypervisor.libvirt.boot.firmware import (
     write_variables,
 )
 from fleet.hypervisor.libvirt.host import Host
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
+from fleet.storage.firmware_state import PACKED_VARIABLES_BYTES_MAX
 from fleet.storage.formats.uefi.variable_store import bare_store, has_keys, platform_key
 from tests.support.storage.efi_disks import flash, variable
 

@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DiskSource, DomainSpec
+from fleet.hypervisor.contract import DiskSource
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.features import Feature
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.progress import ProgressReport, no_progress

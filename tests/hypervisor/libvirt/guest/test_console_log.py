@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import ConsolePart
 from fleet.hypervisor.libvirt.guest.console_log import CONSOLE_LOG, FILE_BYTES_MAX, FILES, cut_log, put_before, read_log
+from fleet.model.console_log import ConsolePart
 from fleet.model.driver_errors import HypervisorError
 
 MIB = 1024**2

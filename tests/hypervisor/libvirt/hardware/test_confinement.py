@@ -11,10 +11,11 @@ from uuid import uuid4
 import pytest
 
 from fleet import sysfs
-from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.disks.reader import start_reader
 from fleet.model.cpu_list import parse_cpu_list
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.model.progress import never, no_progress

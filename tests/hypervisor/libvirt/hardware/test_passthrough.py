@@ -8,11 +8,11 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.hardware.passthrough import first_obstacle, functions_of
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
 from fleet.storage.volume import Volume

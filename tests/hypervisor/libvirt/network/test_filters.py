@@ -7,8 +7,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.xml.filters import FILTERS, put_filter
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.features import Feature
 from fleet.model.interfaces import Interface, interfaces_of
 from tests.hypervisor.libvirt_driver import load_binding, open_driver

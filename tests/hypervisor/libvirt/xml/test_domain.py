@@ -9,10 +9,10 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume, with_disk_names
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.interfaces import version_1_macs
 from fleet.model.network import parse_networks
 from fleet.storage.volume import Volume

@@ -8,14 +8,15 @@ import pytest
 
 from fleet.cli import app
 from fleet.cli.commands import ledger_upgrade
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
+from fleet.model.abilities import Abilities
 from fleet.model.domain import Domain, DomainState, GuestTraits
 from fleet.model.errors import AddressTaken
 from fleet.model.guest import user_data_digest
+from fleet.model.guest_info import GuestInfo
 from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
 from fleet.ledger.records.history import decisions
+from fleet.model.domain_spec import DomainSpec
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.interfaces import interfaces_of
 from fleet.model.operation import WorkResult

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from fleet.agent.dispatch import carry_out
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import instances, operations
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import InvalidRequest
 from fleet.model.gpu_report import ReportedUnit

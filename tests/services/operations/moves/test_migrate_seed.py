@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.model.guest_info import GuestInfo
 from fleet.model.operation import WorkResult
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.node import guests

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import events, images
 from fleet.ledger.records.access import namespaces
+from fleet.model.abilities import Abilities
 from fleet.model.errors import Conflict, InstanceProtected, InvalidRequest, NotFound
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.request import InstanceRequest

@@ -13,11 +13,12 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.model.config_value import ConfigError
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, sum_domains
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
 
 START_SECONDS_MAX = 120

@@ -27,9 +27,9 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.boot import firmware, saved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
@@ -25,6 +24,7 @@ from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.hypervisor.libvirt.xml.firmware import firmware_in, has_own_secure_boot, put_firmware
 from fleet.model.disks import ROOT
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import refused
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.secure_boot import UNCHECKED_KERNEL

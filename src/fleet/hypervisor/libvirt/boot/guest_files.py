@@ -11,7 +11,6 @@ from typing import Any, Final
 import pycdlib
 import yaml
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.network_config import ethernets, has_slots, macs_of, seed_version
 from fleet.hypervisor.libvirt.boot.seed_dates import dated
@@ -20,6 +19,7 @@ from fleet.hypervisor.libvirt.boot.vendor_data import vendor_data
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import file_errors, refused
 from fleet.model.guest import user_data_digest
 from fleet.model.identity import cloud_init_id, earlier_cloud_init_id

@@ -32,7 +32,6 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.boot import saved_variables
 from fleet.hypervisor.libvirt.boot.shared_tpm_copy import SharedTpmCopy
@@ -45,6 +44,7 @@ from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, metadata_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, manufacturing_xml
 from fleet.model.domain import Domain
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError, refused, unfit_request
 from fleet.model.tpm import MISSING_TPM, TpmTrouble
 from fleet.storage.guests import GuestStorage

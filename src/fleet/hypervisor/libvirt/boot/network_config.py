@@ -5,8 +5,8 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.address_range import version_of
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, version_1_macs
 
 METRIC_STEP: Final = 100  # netplan's metric for routes from DHCP

@@ -15,9 +15,9 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX
 from fleet.hypervisor.libvirt.boot.firmware import UefiFirmware, read_variables, require_layout, write_variables
 from fleet.model.driver_errors import file_errors, refused
+from fleet.storage.firmware_state import PACKED_VARIABLES_BYTES_MAX
 
 VARIABLES_BYTES_MAX: Final = 64 * 1024**2  # the flash of arm64
 _SENT: Final = ".sent"

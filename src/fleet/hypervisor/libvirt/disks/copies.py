@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec
+from fleet.hypervisor.contract import DiskCopyOut, DiskSource
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables
 from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
@@ -19,6 +19,7 @@ from fleet.hypervisor.libvirt.guest.pause import end_all_pauses
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.model.disks import ROOT, Disk
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import refused
 from fleet.model.progress import Cancelled, Progress
 from fleet.storage.firmware_state import FirmwareState

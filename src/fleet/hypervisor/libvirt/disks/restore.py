@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.contract import DiskSource, DomainSpec
+from fleet.hypervisor.contract import DiskSource
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi, read_variables, write_variables
 from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
@@ -42,6 +42,7 @@ from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, Define
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.firmware_state import FirmwareState, has_header

@@ -9,10 +9,10 @@ from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any, Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.model.driver_errors import refused
+from fleet.model.guest_info import GuestInfo
 from fleet.model.network import NetworkKind
 
 AGENT_SECONDS: Final = 2

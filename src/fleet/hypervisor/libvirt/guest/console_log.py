@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.contract import ConsolePart
+from fleet.model.console_log import ConsolePart
 from fleet.model.driver_errors import file_errors
 from fleet.storage.home import CONSOLE_LOG
 

@@ -4,11 +4,11 @@ import socket
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import OPEN_SCREEN_SECONDS
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.xml.display import can_take_vnc, has_display, vnc_index
 from fleet.model.display import NoScreen
 from fleet.model.driver_errors import refused
+from fleet.model.screen_limits import OPEN_SCREEN_SECONDS
 
 
 def open_screen(link: LibvirtConnection, uuid: str) -> socket.socket | NoScreen:

@@ -10,7 +10,6 @@ from xml.etree import ElementTree as ET
 
 from fleet import sysfs
 from fleet.hypervisor import hardware_rules
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.hardware.check import core_problems, device_problems, page_problems, port_problems
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -21,6 +20,7 @@ from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.domain import read_definition, set_next_size
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, Gpus, put_hardware, with_hardware
 from fleet.model.domain import Domain
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.gpu_report import pci_address
 from fleet.model.sizes import Size

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from fleet import sysfs
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.xml.hardware import Gpus
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.gpu_report import CardHolder, pci_address
 from fleet.model.hardware import PciDevice
 from fleet.sysfs.files import entries_of

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.boot.network_config import macs_of, seed_version
 from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
 from fleet.hypervisor.libvirt.host import AARCH64, Host
@@ -48,6 +47,7 @@ from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
 from fleet.model.board import BOARD_VERSION
 from fleet.model.domain import Domain, DomainRecord, DomainState
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import refused
 from fleet.model.interfaces import Interface
 from fleet.model.network import NetworkKind, NodeNetwork

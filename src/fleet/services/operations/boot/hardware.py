@@ -7,7 +7,6 @@ definition, so every start begins by giving the domain what its charge holds.
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, supplies
@@ -15,6 +14,7 @@ from fleet.ledger.plan import Guards, Plan, ReplaceHardware
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted, Charge, Refused
 from fleet.model.disk_change import DISK_KINDS
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.errors import OperationLeaseLost
 from fleet.model.hardware import Assignment, is_device, is_lost, is_replaceable, unit_size_of
 from fleet.model.lifecycle import OperationKind, Origin

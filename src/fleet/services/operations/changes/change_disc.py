@@ -16,13 +16,13 @@
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import discs, images, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.image import Image
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState

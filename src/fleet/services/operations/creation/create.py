@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger import takeovers
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus
@@ -20,6 +19,7 @@ from fleet.ledger.records.operations import OperationChange
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.errors import OperationLeaseLost, StrategyUnavailable
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult

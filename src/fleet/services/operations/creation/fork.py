@@ -4,7 +4,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges, guest_sizes
 from fleet.ledger.db.database import Database
@@ -21,6 +20,7 @@ from fleet.model.admission import Admitted
 from fleet.model.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.errors import Conflict, Forbidden, NameTaken, NotFound
+from fleet.model.guest_info import GuestInfo
 from fleet.model.instance_group import tags_outside_group
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.model.capacity import THOUSAND, measured_headroom
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import CREATING_STEP, LeasedOperation
 from fleet.model.virtual_hardware import begins_blank

@@ -22,13 +22,13 @@ disk is also *unconfirmed*.
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.capacity import disk_charges
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.errors import Forbidden, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
 from fleet.services.disk_snapshots import catalogue

@@ -31,7 +31,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.plan import Plan, Written
@@ -43,6 +42,7 @@ from fleet.model.admission import Admitted
 from fleet.model.disk_move import DiskMove, MovePhase
 from fleet.model.disks import Disk
 from fleet.model.errors import Forbidden, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
 from fleet.model.operation import Interruption, WorkResult
 from fleet.model.operation_params import DiskMoveParams

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.capacity import gpus
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
@@ -12,6 +11,7 @@ from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
 from fleet.model.board import FIRST_BOARD_VERSION, board_version_of
 from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot
 from fleet.model.domain import DomainRecord
+from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import refused
 from fleet.model.errors import Conflict
 from fleet.model.hardware import NO_HARDWARE

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features, present_hardware
 from fleet.model.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import InstanceState

@@ -12,7 +12,6 @@ from typing import Annotated, Any, Concatenate, Final, cast
 
 from pydantic import AfterValidator, Field
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
 from fleet.ledger.records import events, instances, operations
@@ -24,6 +23,7 @@ from fleet.ledger.records.queue import deadlines, forks, migration
 from fleet.model.admission import Busy, Refused
 from fleet.model.disk_change import CHANGE_KINDS
 from fleet.model.errors import DatabaseUnavailable, Forbidden, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import without_queries
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.newer_record import VOIDED_KINDS

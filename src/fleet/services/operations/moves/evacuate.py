@@ -3,7 +3,6 @@
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Plan, SettleMove
 from fleet.ledger.records import operations
@@ -18,6 +17,7 @@ from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.errors import OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,

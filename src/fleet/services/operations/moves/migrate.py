@@ -38,7 +38,6 @@ from base64 import b64encode
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Plan, SettleMove
@@ -50,6 +49,7 @@ from fleet.model import cpu_features
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost, WorkerUnavailable
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.migration import THROTTLE_SECONDS_DEFAULT

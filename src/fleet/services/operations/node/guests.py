@@ -5,7 +5,6 @@ from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from fleet.config import ConfigError
-from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger import updates
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import rescues
@@ -17,10 +16,12 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest
 from fleet.ledger.records.queue import migration
+from fleet.model.abilities import Abilities
 from fleet.model.blocks import BlockState
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainRecord, PauseReason, StopCause
 from fleet.model.guest import Guest
+from fleet.model.guest_info import GuestInfo
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, RestartPolicy
 from fleet.model.machine_config import MACHINE_KEYS

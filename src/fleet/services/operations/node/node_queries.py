@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 
 from pydantic import Base64Bytes, BaseModel, Field, ValidationError
 
-from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX, ConsolePart
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.console_log import ConsolePart
 from fleet.model.domain import Domain, DomainState
 from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, Origin
@@ -20,6 +20,7 @@ from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
 from fleet.services.base.context import Context, NodeAccess
 from fleet.services.operations.obstacles import require_machine
+from fleet.storage.firmware_state import PACKED_VARIABLES_BYTES_MAX
 
 LIMIT_DEFAULT: Final = 65_536
 LIMIT_MAX: Final = 262_144

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fleet.hypervisor.contract import Abilities
 from fleet.ledger.nodes import outages, report_state
 from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries import sleepy
+from fleet.model.abilities import Abilities
 from fleet.model.guest import Guest
 from fleet.model.idleness import AwakeInstance
 from fleet.services.base.calls import NodeScope, node_call

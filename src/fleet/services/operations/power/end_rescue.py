@@ -15,7 +15,6 @@ It never stops a guest that runs its own system, so it is also safe after a rest
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.capacity import rescues
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
@@ -24,6 +23,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, NewOperation
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT

@@ -6,7 +6,6 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
@@ -20,6 +19,7 @@ from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model import power_events
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict, OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState, RestartPolicy
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.node import NodeState

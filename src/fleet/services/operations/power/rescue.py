@@ -13,7 +13,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.capacity import rescues
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import images
@@ -25,6 +24,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState

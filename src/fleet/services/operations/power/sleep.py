@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
@@ -11,6 +10,7 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
 from fleet.model import power_limits
 from fleet.model.disk_change import DISK_KINDS
+from fleet.model.guest_info import GuestInfo
 from fleet.model.idleness import AwakeInstance
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import images, operations
 from fleet.ledger.records.events import Event
@@ -25,6 +24,7 @@ from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.features import Feature
+from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (

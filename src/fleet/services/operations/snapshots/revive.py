@@ -13,7 +13,6 @@ nothing is undone. If it ends early, the comparison of domains releases the char
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.nodes import blocks
 from fleet.ledger.plan import Plan, SettleCharge
 from fleet.ledger.records import operations
@@ -22,6 +21,7 @@ from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation
 from fleet.model.disks import ROOT, pools_with_files
 from fleet.model.errors import OperationLeaseLost
+from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, REPLACING_STEP, WorkResult
 from fleet.model.operation_params import RevivalParams
