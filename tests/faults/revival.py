@@ -1,6 +1,6 @@
 """The kill matrix's scenario for `fleet ctl restore-guests`."""
 
-from fleet.services.audit.revival import Order, Outcome, revive_guests
+from fleet.services.revival.revival import Order, Outcome, revive_guests
 from tests.faults.cluster import SOURCE
 from tests.faults.scenarios import Snapshot
 

@@ -19,7 +19,6 @@ from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
 from fleet.model.supply import totals_of
 from fleet.placement.formats.record import decode_decision
-from fleet.services.audit.revival import Outcome
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.disk_snapshots.verifier import Verifier
@@ -27,6 +26,7 @@ from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.boot.missing_discs import MISSING
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import has_own_disk
+from fleet.services.revival.revival import Outcome
 from tests.overlap import choices, leftovers
 from tests.overlap.hosts import LOCKED
 from tests.overlap.steps.backups import adopt_domain, delete_domain, rebuild_ledger

@@ -12,8 +12,8 @@ from fleet.ledger.records import instances, short_ids
 from fleet.model.disk_actions import DiskAction
 from fleet.model.errors import Conflict, NotFound
 from fleet.names import qualified
-from fleet.services.audit.revival import Order, Outcome, Revival, follow, revive_guests
 from fleet.services.base.context import Context
+from fleet.services.revival.revival import Order, Outcome, Revival, follow, revive_guests
 
 POLL_SECONDS: Final = 1.0
 ASK_AGAIN_SECONDS: Final = 3.0

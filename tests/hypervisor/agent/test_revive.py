@@ -9,7 +9,7 @@ from fleet.ledger.records import images
 from fleet.model.pool_setting import RbdLocation
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import MIB
-from fleet.services.audit.revival import Order, follow, revive_guests
+from fleet.services.revival.revival import Order, follow, revive_guests
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.snapshot_files import put_disk_image
 from tests.support.rigs.disk_snapshots import taken

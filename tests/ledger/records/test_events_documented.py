@@ -62,7 +62,7 @@ from fleet.queue.console import Ending, SessionKind
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
-from fleet.services.audit import domain_corrections, domain_differences, revival
+from fleet.services.audit import domain_corrections, domain_differences
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.conditions import listing
@@ -94,6 +94,7 @@ from fleet.services.operations.snapshots import snapshot_schedule
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.operations.snapshots.snapshot import take_snapshot
 from fleet.services.recovery import disk_switches, returned_instances
+from fleet.services.revival import revival
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant

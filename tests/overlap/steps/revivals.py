@@ -2,9 +2,9 @@
 
 from unittest.mock import patch
 
-from fleet.services.audit import missing_guests, revival_placement
-from fleet.services.audit.revival import Order, revive_guests
 from fleet.services.leftovers import catalogue
+from fleet.services.revival import missing_guests, revival_placement
+from fleet.services.revival.revival import Order, revive_guests
 from tests.overlap import choices
 from tests.overlap.choices import one_of
 from tests.overlap.steps.base import ADMIN, node_named, require, step

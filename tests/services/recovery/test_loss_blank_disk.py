@@ -12,10 +12,10 @@ from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import KEEP_DISKS
 from fleet.services.audit import domain_audit, ledger_rebuild
-from fleet.services.audit.revival import Order, revive_guests
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.definition import record_of
+from fleet.services.revival.revival import Order, revive_guests
 from fleet.services.tasks import steps
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites

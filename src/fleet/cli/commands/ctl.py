@@ -465,7 +465,7 @@ def restore_guests(
     from fleet.cli import restore_guests as restoring
     from fleet.ledger.nodes import node_registry
     from fleet.model.errors import NodeNotFound
-    from fleet.services.audit.revival import Order
+    from fleet.services.revival.revival import Order
 
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     if snapshot is not None and len(instances or ()) != 1:

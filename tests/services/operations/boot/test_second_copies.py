@@ -11,8 +11,8 @@ from fleet.model.domain import DomainState, StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.audit.adopt import adopt
-from fleet.services.audit.revival import Order, follow, revive_guests
 from fleet.services.operations.creation.takeover import take_over
+from fleet.services.revival.revival import Order, follow, revive_guests
 from fleet.services.tasks import evacuate
 from tests.support.ledger.fleet_setup import NAMESPACE
 from tests.support.rigs import sites

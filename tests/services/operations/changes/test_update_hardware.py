@@ -11,13 +11,13 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.present_hardware import features_of_guest
 from fleet.model.update import InstanceUpdate
 from fleet.services.audit import domain_audit, ledger_rebuild
-from fleet.services.audit.revival import Order, revive_guests
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.power.power import change_power
 from fleet.services.operations.snapshots.restore import restore_instance
+from fleet.services.revival.revival import Order, revive_guests
 from fleet.services.tasks import drain, evacuate
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites

@@ -1,4 +1,4 @@
-"""The ledger's side of a revival: a node makes a guest anew whose domain is gone. `audit/revival.py` has the request.
+"""The ledger's side of a revival: a node makes a guest anew whose domain is gone. `revival/revival.py` has the request.
 
 The instance stays in `error`, with a charge, until its domain exists. A revival replaces and removes no disk, so
 nothing is undone. If it ends early, the comparison of domains releases the charge, or finds the guest.

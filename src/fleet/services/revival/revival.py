@@ -32,11 +32,7 @@ from fleet.model.operation_params import RevivalParams
 from fleet.names import qualified
 from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp
-from fleet.services.audit import missing_guests, revival_disks, revival_moves, revival_placement
 from fleet.services.audit.domain_corrections import record_absent
-from fleet.services.audit.missing_guests import Census
-from fleet.services.audit.revival_disks import DiskPlan
-from fleet.services.audit.revival_placement import Choice
 from fleet.services.audit.stray_disks import StrayDisks
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, history
@@ -48,6 +44,10 @@ from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.operations.snapshots.restore import require_fit
 from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.recovery.loss import facts_without_domain, has_run_last
+from fleet.services.revival import missing_guests, revival_disks, revival_moves, revival_placement
+from fleet.services.revival.missing_guests import Census
+from fleet.services.revival.revival_disks import DiskPlan
+from fleet.services.revival.revival_placement import Choice
 from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.advice import scenario_now
 from fleet.services.scheduling.decided import Applicant, Candidate

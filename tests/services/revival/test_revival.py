@@ -9,11 +9,12 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.model.storage_pools import PoolSample, pools_in
 from fleet.model.update import InstanceUpdate
-from fleet.services.audit import missing_guests, survey
+from fleet.services.audit import survey
 from fleet.services.audit.after_backup import discard_open_work
-from fleet.services.audit.revival import Order, follow, revive_guests
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.recovery import lost_node
+from fleet.services.revival import missing_guests
+from fleet.services.revival.revival import Order, follow, revive_guests
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import stop, store_of, taken

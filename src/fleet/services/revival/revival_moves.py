@@ -20,11 +20,11 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.disk_move import DiskMove
 from fleet.model.errors import Busy, Conflict
 from fleet.names import qualified
-from fleet.services.audit import revival_placement
-from fleet.services.audit.missing_guests import Census
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.submit import CONTENDED, submit
 from fleet.services.recovery import disk_switches, sole_writer
+from fleet.services.revival import revival_placement
+from fleet.services.revival.missing_guests import Census
 
 
 def without_doubt(

@@ -31,8 +31,6 @@ from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.storage_pools import pools_in
 from fleet.names import qualified
-from fleet.services.audit.missing_guests import Census
-from fleet.services.audit.revival_disks import DiskPlan
 from fleet.services.base.context import Context
 from fleet.services.base.features import feature_refusal
 from fleet.services.disk_snapshots import reading
@@ -40,6 +38,8 @@ from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
 from fleet.services.operations.snapshots import restored_hardware
 from fleet.services.operations.snapshots.restore_choice import in_words
+from fleet.services.revival.missing_guests import Census
+from fleet.services.revival.revival_disks import DiskPlan
 from fleet.services.scheduling import machine_choice
 from fleet.services.scheduling.reschedule import original_request
 
