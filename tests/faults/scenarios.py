@@ -25,7 +25,7 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.ledger.fleet_setup import charged_to, execute
 from tests.support.rigs.attempts import worker_of
 from tests.support.services.update_setup import history

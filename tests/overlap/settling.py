@@ -23,7 +23,7 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.explaining.decisions import difference, replay
-from fleet.services.operations.boot.missing_discs import MISSING
+from fleet.services.operations.boot.missing_cdroms import MISSING
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import has_own_disk
 from fleet.services.revival.revival import Outcome

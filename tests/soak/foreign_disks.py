@@ -14,8 +14,8 @@ from pathlib import Path
 
 from tests.deploy import images
 from tests.provision import MMDEBSTRAP, cannot_run, required
-from tests.soak.installer_disc import DPKG_OPTIONS as SMALL_SYSTEM
-from tests.soak.installer_disc import KERNEL_OPTIONS, PACKAGES, RELEASE, ROOT_PASSWORD, XZ_MAGIC
+from tests.soak.installer_cdrom import DPKG_OPTIONS as SMALL_SYSTEM
+from tests.soak.installer_cdrom import KERNEL_OPTIONS, PACKAGES, RELEASE, ROOT_PASSWORD, XZ_MAGIC
 from tests.support.guests.screen_text import font_in
 
 HOST_NAME = "foreign"

@@ -11,7 +11,7 @@ import pytest
 from fleet.trial.control_plane import command_path
 from tests.libvirt_node import LibvirtNode, libvirt_node
 from tests.soak.foreign_disks import HOST_NAME, PREPARED_MAC, foreign_disks, kernel_font
-from tests.soak.installer_disc import ROOT_PASSWORD
+from tests.soak.installer_cdrom import ROOT_PASSWORD
 from tests.support.guests.foreign_guests import stand_in_pvesm, write_ova
 from tests.support.guests.screen_text import vga_font
 from tests.support.guests.text_console import TextConsole

@@ -8,7 +8,7 @@ import pytest
 from fleet.client import Client
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
-from tests.soak.installer_disc import EJECT_PROMPT, FAILURE, NAME_PROMPT, ROOT_PASSWORD, installer_disc, kernel_font
+from tests.soak.installer_cdrom import EJECT_PROMPT, FAILURE, NAME_PROMPT, ROOT_PASSWORD, installer_disc, kernel_font
 from tests.support.guests.screen_text import vga_font
 from tests.support.guests.text_console import WAIT_SECONDS_MAX, TextConsole
 from tests.support.guests.vnc_viewer import viewing

@@ -10,7 +10,7 @@ from fleet.terraform.problems import Problem
 from fleet.terraform.virtual_hardware import actual, changes
 from tests.provision import OPENTOFU, required
 from tests.support.api.instance_json import shown_instance
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 from tests.terraform.workspace import Workspace, standing_provider

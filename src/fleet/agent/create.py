@@ -8,7 +8,7 @@ create is marked only just before that start, and after the mark, no later attem
 
 from dataclasses import replace
 
-from fleet.agent import discs, restore, safeguard
+from fleet.agent import cdroms, restore, safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
 from fleet.model.domain_spec import DomainSpec
@@ -57,7 +57,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         with shared_listings():
             _require_unused(attempt, spec)
             attempt.fetch_image(spec)
-            discs.fetch(attempt, *spec.discs)
+            cdroms.fetch(attempt, *spec.discs)
             restore.install_for_create(attempt, spec, job.definition)
             if is_blank:
                 attempt.call(held_operation.mark_creating, attempt.lease_seconds)

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from fleet.agent import clean, discs, resize, restore, safeguard, update
+from fleet.agent import cdroms, clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState
@@ -55,7 +55,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if job.displacement:
             kept_paths = attempt.driver.set_aside_disks(spec.uuid, job.displacement.set_aside, job.displacement.suffix)
         restore.install_for_create(attempt, spec, job.definition)
-        spec = discs.fetch_or_eject(attempt, spec)
+        spec = cdroms.fetch_or_eject(attempt, spec)
         attempt.fault("worker_before_hypervisor_evacuate")
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:

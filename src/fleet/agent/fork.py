@@ -1,6 +1,6 @@
 """The steps of a fork: copy the source's disks, then start a guest on the copy. A fork never changes its node."""
 
-from fleet.agent import discs, safeguard, update
+from fleet.agent import cdroms, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError
@@ -15,7 +15,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return definition
     try:
         spec = definition.require()
-        spec = discs.fetch_or_eject(attempt, spec)
+        spec = cdroms.fetch_or_eject(attempt, spec)
         safeguard.require_safe(attempt)
         attempt.fault("worker_before_hypervisor_copy_disk")
         attempt.worker.free_slot()

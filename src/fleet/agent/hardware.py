@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from fleet.agent import discs, tpm, update
+from fleet.agent import cdroms, tpm, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -26,7 +26,7 @@ def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
 
 def start_from_disc(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     if equipment is not None:
-        discs.fetch(attempt, equipment.spec.disc_in(1))
+        cdroms.fetch(attempt, equipment.spec.disc_in(1))
     boot(attempt, equipment, partial(attempt.driver.start_from_disc, attempt.instance_uuid, attempt.start_progress))
 
 
@@ -66,7 +66,7 @@ def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
-        attempt.driver.put_virtual_hardware(discs.fetch_or_eject(attempt, equipment.spec))
+        attempt.driver.put_virtual_hardware(cdroms.fetch_or_eject(attempt, equipment.spec))
         tpm.provide(attempt, equipment.spec)
         update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, equipment.spec.record)
 

@@ -8,7 +8,7 @@ import math
 from base64 import b64decode
 from contextlib import suppress
 
-from fleet.agent import discs, hardware, resize, sleep, update
+from fleet.agent import cdroms, hardware, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.model.console_log import ConsolePart
@@ -50,9 +50,9 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         _require_cpu(attempt, job)
         attempt.fetch_image(spec)
         if job.running or job.sleeping:
-            discs.fetch_for_running_guest(attempt, spec)
+            cdroms.fetch_for_running_guest(attempt, spec)
         else:
-            discs.fetch_or_eject(attempt, spec, math.inf)  # no boot waits, so a slow download costs no disc
+            cdroms.fetch_or_eject(attempt, spec, math.inf)  # no boot waits, so a slow download costs no disc
         buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables or attempt.driver.has_local_variables(spec.uuid, spec.pool):
             variables = attempt.call(migrate.variables)

@@ -7,7 +7,7 @@ The node looks for the disks itself: before the download, and again just before 
 from collections.abc import Collection
 from functools import partial
 
-from fleet.agent import discs, resize, restore, safeguard, update
+from fleet.agent import cdroms, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -33,7 +33,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         spec = job.definition.require()
         if attempt.domain() is None:
-            spec = discs.fetch_or_eject(attempt, spec)
+            spec = cdroms.fetch_or_eject(attempt, spec)
             _prepare_disks(attempt, spec, job.definition)
         elif attempt.leased.step != CREATING_STEP:
             raise refused("the node has the guest's domain again")

@@ -1,6 +1,6 @@
 """Giving a returned guest the source of its disk move back. `services/operations/boot/stale_target.py` says when."""
 
-from fleet.agent import discs
+from fleet.agent import cdroms
 from fleet.agent.attempt import OperationAttempt
 from fleet.services.operations.boot.stale_target import Redefinition
 
@@ -18,7 +18,7 @@ def redefine(attempt: OperationAttempt, job: Redefinition) -> None:
         return
     spec = job.definition.require()
     attempt.fetch_image(spec)
-    spec = discs.fetch_or_eject(attempt, spec)
+    spec = cdroms.fetch_or_eject(attempt, spec)
     attempt.renew_lease()  # without it, another evacuation may have begun
     driver.delete(uuid, keep_disks=True)
     driver.create(spec, attempt.progress)

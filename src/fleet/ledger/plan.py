@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from fleet.ledger.records.discs import DiscChange
+from fleet.ledger.records.cdroms import DiscChange
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
-from fleet.ledger.records import discs, events, instances, operations
+from fleet.ledger.records import cdroms, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.snapshots import disk_snapshots
@@ -60,7 +60,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
 
 def _change_discs(batch: Batch, plan: Plan) -> dict[int, str]:
     of_new_instance = plan.instance.disc_holds if plan.instance else ()
-    positions = [discs.change(batch, wanted) for wanted in (*of_new_instance, *plan.discs)]
+    positions = [cdroms.change(batch, wanted) for wanted in (*of_new_instance, *plan.discs)]
     return {position: "disc" for position in positions if position is not None}
 
 

@@ -20,15 +20,22 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger import hardware_changes
+from fleet.ledger import virtual_hardware_changes
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Batch, Record, Source, Sql, to_json
-from fleet.ledger.networks import addresses, allocation, former_addresses, interface_changes, records, reliance
+from fleet.ledger.networks import (
+    address_dependencies,
+    addresses,
+    allocation,
+    former_addresses,
+    interface_changes,
+    records,
+)
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
-from fleet.ledger.records import discs, events, instances, operations
+from fleet.ledger.records import cdroms, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names, watches
@@ -152,7 +159,7 @@ def update(
                 require_enforceable(result.after.request, json.loads(worker), reported_network(before.guest))
         if changed := HARDWARE_FIELDS.intersection(result.changed):
             workers = [json.loads(worker) for worker in WORKERS.scalars(conn, nodes=node_ids)]
-            hardware_changes.require_changeable(
+            virtual_hardware_changes.require_changeable(
                 conn, before, result.after, changed=changed, is_moving=len(held) > 1, workers=workers
             )
         if not PLACEMENT_FIELDS.isdisjoint(result.changed) and held:
@@ -279,9 +286,9 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
             if addresses.hold(conn, uuid, address) is not None:
                 MARK_UNLISTED.run(conn, uuid=uuid)
         former_addresses.hold(conn, uuid, before.request, after.request)
-        reliance.hold(conn, uuid, after.request)
+        address_dependencies.hold(conn, uuid, after.request)
         if after.cdroms != before.cdroms:
-            discs.follow_names(conn, uuid, after.cdroms)
+            cdroms.follow_names(conn, uuid, after.cdroms)
         if takes_all:
             disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
             # Not the present time, because another copy of the domain may be newer still.

@@ -9,7 +9,7 @@ from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
-from fleet.model.present_hardware import features_of_guest
+from fleet.model.present_virtual_hardware import features_of_guest
 from fleet.model.secure_boot import require_checkable
 
 

@@ -132,7 +132,8 @@ class Domain(HasRecord):
     macs: tuple[str, ...] = field(default=(), compare=False)
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     has_uefi: bool = field(default=False, compare=False)
-    present_hardware: Mapping[str, Any] = field(default_factory=dict, compare=False)  # see `model/present_hardware.py`
+    # See `model/present_virtual_hardware.py`.
+    present_hardware: Mapping[str, Any] = field(default_factory=dict, compare=False)
     had_tpm: bool = field(default=False, compare=False)  # a state was made for it, even if the device is off now
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
     has_new_machine_id: bool = field(default=False, compare=False)  # its seed replaces the id of its original

@@ -22,5 +22,5 @@ class GuestInfo:
     host_name: str = ""  # in its seed
     seed_utc_offset_seconds: int | None = None
     io_thread: bool = False  # a start on this node puts its disks on the I/O thread
-    virtual_hardware: Mapping[str, str | bool] = field(default_factory=dict)  # see `model/present_hardware.py`
+    virtual_hardware: Mapping[str, str | bool] = field(default_factory=dict)  # see `model/present_virtual_hardware.py`
     tpm_trouble: str = ""  # a value of `TpmTrouble`

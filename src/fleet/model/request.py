@@ -38,7 +38,7 @@ from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape,
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
-from fleet.model.present_hardware import features_of_guest
+from fleet.model.present_virtual_hardware import features_of_guest
 from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate
 from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
 from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts

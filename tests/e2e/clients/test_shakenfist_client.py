@@ -12,7 +12,7 @@ import yaml
 from tests.servers import free_port, wait_until
 from tests.support.api.scripted_api import dead_host
 from tests.support.api.served import As, Ended
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.programs import outside_tools
 from tests.support.programs.forking_plane import ForkingPlane
 

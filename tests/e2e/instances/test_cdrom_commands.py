@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.servers import free_port
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.programs.forking_plane import ForkingPlane
 
 pytestmark = pytest.mark.system

@@ -24,7 +24,7 @@ from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driv
 from tests.hypervisor.system_libvirt import system_libvirt
 from tests.provision import DNSMASQ, IPTABLES, required
 from tests.servers import wait_until
-from tests.support.guests.discs import boot_disc, put_image
+from tests.support.guests.cdroms import boot_disc, put_image
 
 pytestmark = pytest.mark.system
 

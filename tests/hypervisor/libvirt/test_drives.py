@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.contract import MigrationSpec
-from fleet.hypervisor.libvirt.boot import from_disc
+from fleet.hypervisor.libvirt.boot import from_cdrom
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.disks import ROOT, Disk
 from fleet.model.domain import DomainState
@@ -23,7 +23,7 @@ from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import take_snapshot
 from tests.provision import MEMTEST_DISC, required
 from tests.servers import wait_until
-from tests.support.guests.discs import LOCK_TRAY, OPEN_TRAY, boot_disc, boot_disk, put_image
+from tests.support.guests.cdroms import LOCK_TRAY, OPEN_TRAY, boot_disc, boot_disk, put_image
 
 pytestmark = pytest.mark.system
 
@@ -219,7 +219,7 @@ def test_boot_from_the_disc_applies_once_also_after_a_migration(nodes):
 def test_boot_from_the_disc_goes_on_after_a_killed_worker(nodes, node):
     node.driver.create(replace(installed(nodes, disc(nodes, "installer")), starts=False))
     domain_of(node).createWithFlags(import_libvirt()[0].VIR_DOMAIN_START_PAUSED)
-    assert from_disc.is_unfinished(import_libvirt()[0], domain_of(node))
+    assert from_cdrom.is_unfinished(import_libvirt()[0], domain_of(node))
 
     node.driver.start_from_disc(UUID)
 

@@ -8,8 +8,8 @@ Only a theme (`themes.py`) draws a step with the weight 0.
 
 from tests.overlap.steps import (
     backups,
+    cdroms,
     data_disks,
-    discs,
     firmware,
     groups,
     hardware,
@@ -37,7 +37,7 @@ SUBJECTS = (
     groups,
     rescues,
     revivals,
-    discs,
+    cdroms,
     takeovers,
     firmware,
 )

@@ -21,7 +21,7 @@ from fleet.services.explaining import decisions
 from fleet.services.fencing import fence, fence_levels
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.inventory import nodes, sample_calls
-from fleet.services.monitoring.status import survey
+from fleet.services.monitoring.status import node_losses
 from fleet.services.monitoring.status.report import StatusReader
 from fleet.services.notifications import evacuations
 from fleet.services.operations.creation.create import create_instance
@@ -422,7 +422,7 @@ def test_last_resort_takes_only_what_fits_nowhere_else(site):
 def test_evacuation_and_its_forecast_use_the_last_resort_but_a_create_does_not(site):
     home = leave_only_the_last_resort(site)
     assert home not in Forecaster(site.context, site.devices).find()
-    assert survey.take(site.context).stranded == []
+    assert node_losses.take(site.context).stranded == []
 
     site.silence(home)
     site.watch()

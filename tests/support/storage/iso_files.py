@@ -17,20 +17,20 @@ UEFI_PLATFORM = 0xEF
 
 def iso(*, bios: bool = False, uefi: bytes = b"", udf: bool = False, hybrid: bool = False, data: bytes = b"x") -> bytes:
     """`uefi` is the name of its loader in a FAT directory, such as `BOOTX64 EFI`."""
-    disc = PyCdlib()
-    disc.new(udf="2.60" if udf else None)
+    iso = PyCdlib()
+    iso.new(udf="2.60" if udf else None)
     files: Mapping[str, bytes] = {"BIOS": BIOS_LOADER, "EFI": bytes(4096) + uefi, "DATA": data}
     for name, content in files.items():
-        disc.add_fp(io.BytesIO(content), len(content), f"/{name}.;1", udf_path=f"/{name}" if udf else None)
+        iso.add_fp(io.BytesIO(content), len(content), f"/{name}.;1", udf_path=f"/{name}" if udf else None)
     if bios:
-        disc.add_eltorito("/BIOS.;1", boot_load_size=4)
+        iso.add_eltorito("/BIOS.;1", boot_load_size=4)
     if uefi:
-        disc.add_eltorito("/EFI.;1", platform_id=UEFI_PLATFORM, efi=True)
+        iso.add_eltorito("/EFI.;1", platform_id=UEFI_PLATFORM, efi=True)
     if hybrid:
-        disc.add_isohybrid()
+        iso.add_isohybrid()
     written = io.BytesIO()
-    disc.write_fp(written)
-    disc.close()
+    iso.write_fp(written)
+    iso.close()
     return written.getvalue()
 
 

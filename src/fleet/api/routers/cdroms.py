@@ -12,7 +12,7 @@ from fleet.api.routing import make_router
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.model.virtual_hardware import DRIVE_COUNT
-from fleet.services.operations.changes.change_disc import change_disc
+from fleet.services.operations.changes.change_cdrom import change_disc
 
 router = make_router("instances", "/instances")
 

@@ -17,7 +17,7 @@ from fleet.services.audit import domain_comparison, safeguard
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
-from fleet.services.operations.boot import missing_discs
+from fleet.services.operations.boot import missing_cdroms
 from fleet.services.operations.engine import backlog, begin, storage_waits
 from fleet.services.operations.moves import departures, finish_migration
 from fleet.services.operations.node import guests, node_report
@@ -29,7 +29,7 @@ MODULES: Final = (
     begin,
     departures,
     finish_migration,
-    missing_discs,
+    missing_cdroms,
     storage_waits,
     guests,
     node_report,

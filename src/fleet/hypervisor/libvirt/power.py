@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.libvirt import launch, managed_save, resizing
-from fleet.hypervisor.libvirt.boot import from_disc
+from fleet.hypervisor.libvirt.boot import from_cdrom
 from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
 from fleet.hypervisor.libvirt.guest import arrival
@@ -66,9 +66,9 @@ def start_from_disc(link: LibvirtConnection, uuid: str, prepare: Callable[[Any],
             if domain.hasManagedSaveImage():
                 raise refused("the guest is asleep; stop it first")
             prepare(domain)
-        elif not from_disc.is_unfinished(link.libvirt, domain):
+        elif not from_cdrom.is_unfinished(link.libvirt, domain):
             return
-        from_disc.boot(link, domain)
+        from_cdrom.boot(link, domain)
 
     launch.await_earlier(link, uuid, progress)
     launch.follow(link, uuid, power_on, link.seconds_for(uuid, power_limits.START), progress)

@@ -32,7 +32,7 @@ from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise
 from fleet.model.guest_info import GuestInfo
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
-from fleet.model.present_hardware import as_fact
+from fleet.model.present_virtual_hardware import as_fact
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size

@@ -48,7 +48,7 @@ from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
-from fleet.ledger.networks import addresses, allocation, reliance
+from fleet.ledger.networks import address_dependencies, addresses, allocation
 from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
@@ -67,11 +67,11 @@ from fleet.ledger.quotas import quota_counters, quota_guard
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.instance_queries import identities, instance_names, watches
 from fleet.ledger.records.requests import idempotency
+from fleet.model.address_dependencies import floating_addresses
 from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.hardware import options_of
 from fleet.model.lifecycle import Origin
 from fleet.model.neighbour_rules import Break
-from fleet.model.reliance import floating_addresses
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.supply import Need
@@ -247,7 +247,7 @@ def _with_name_and_addresses(conn: Connection, plan: Plan, admission: Admission)
         for floating in sorted(floating_addresses(new.request.stored())):
             addresses.reserve_floating(conn, new.uuid, addresses.Address(*floating))
     if plan.joins is not None and (plan.joins.request.fixed_addresses or plan.joins.is_return):
-        reliance.hold(conn, plan.growth.instance_uuid, plan.joins.request.stored())
+        address_dependencies.hold(conn, plan.growth.instance_uuid, plan.joins.request.stored())
     return admission
 
 

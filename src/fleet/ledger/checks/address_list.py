@@ -3,7 +3,7 @@
 stored(0.4.0): its guests lack the rows for what they rely on, and those of 0.1.0 lack all rows.
 
 Such a guest has its address already, so a duplicate can only be reported, and kept from any third instance.
-What the guest relies on is added too (`networks/reliance.py`). The progress is in `addresses_listed`:
+What the guest relies on is added too (`networks/address_dependencies.py`). The progress is in `addresses_listed`:
 
 | value       | meaning                                                                                      |
 |-------------|----------------------------------------------------------------------------------------------|
@@ -21,7 +21,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.networks import addresses, members, records, reliance
+from fleet.ledger.networks import address_dependencies, addresses, members, records
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Holder, Role
 from fleet.ledger.records import events
 from fleet.model.stored_request import StoredRequest
@@ -97,12 +97,12 @@ def _hold_reported(db: Database, instances: Sequence[Unlisted]) -> None:
 def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
     duplicates = []
     marks = {}
-    ranges = reliance.Ranges(records.load(conn))
+    ranges = address_dependencies.Ranges(records.load(conn))
     for instance in instances:
         macs = instance.facts.get("macs", ())
         wanted = addresses.named_in(instance.request) | {Address(EVERY_NETWORK, mac) for mac in macs}
         marks[instance.uuid] = "yes"
-        reliance.hold(conn, instance.uuid, instance.request, ranges)
+        address_dependencies.hold(conn, instance.uuid, instance.request, ranges)
         for address in sorted(wanted):
             holder = addresses.hold(conn, instance.uuid, address)
             if holder is None:

@@ -358,7 +358,7 @@ table(
 )
 
 table(
-    "instance_discs",  # see `records/discs.py`
+    "instance_discs",  # see `records/cdroms.py`
     column("instance_uuid", Uuid, primary_key=True),
     column("drive", Integer, primary_key=True, autoincrement=False),
     column("operation_uuid", Uuid, primary_key=True),

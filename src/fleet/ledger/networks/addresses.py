@@ -37,7 +37,7 @@ class Role(StrEnum):
     OLD_COPY = "old_copy"  # see `networks/old_copies.py`
     NEXT_BOOT = "next_boot"  # this and the next: see `networks/former_addresses.py`
     FORMER = "former"
-    FLOATING = "floating"  # this and the next two: see `networks/reliance.py`
+    FLOATING = "floating"  # this and the next two: see `networks/address_dependencies.py`
     SERVER = "server"
     NETWORK = "network"
 

@@ -7,7 +7,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.networks import allocation, members, records, reliance, second_names, unknown_guests
+from fleet.ledger.networks import address_dependencies, allocation, members, records, second_names, unknown_guests
 from fleet.ledger.networks.members import Member
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
@@ -39,7 +39,7 @@ def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *,
         _require_excludable(None, network, present)
         _hold_known(conn, network, present)
         if network.subnet:
-            reliance.follow_change(conn)
+            address_dependencies.follow_change(conn)
         events.record(conn, "cluster", "cluster", "network created", network.model_dump(), by=by)
         return True
 
@@ -67,7 +67,7 @@ def update(db: Database, name: str, changes: Mapping[str, Any], *, by: str = "")
             payload = {"name": name, "old": {field: before[field] for field in changed}, "new": changed}
             events.record(conn, "cluster", "cluster", "network updated", payload, by=by)
         if changes_addresses:
-            reliance.follow_change(conn)
+            address_dependencies.follow_change(conn)
         return new
 
     network = db.unit(work)
@@ -82,7 +82,7 @@ def delete(db: Database, name: str, *, by: str = "") -> None:
             _require_kept(conn, network, None, list(members.of(conn, network)))
         DELETE.run(conn, node_network=network.node_network)
         if network.subnet:
-            reliance.follow_change(conn)
+            address_dependencies.follow_change(conn)
         events.record(conn, "cluster", "cluster", "network deleted", network.model_dump(), by=by)
         return network.node_network
 

@@ -19,7 +19,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
-from fleet.ledger.networks import addresses, allocation, former_addresses, old_copies, records, reliance
+from fleet.ledger.networks import address_dependencies, addresses, allocation, former_addresses, old_copies, records
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Role
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.records import instances, operations
@@ -81,8 +81,8 @@ def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) ->
     _reserve_named(conn, instance, after, joined)
     former_addresses.hold(conn, instance.uuid, instance.request, after)
     _reserve_floating(conn, instance, wanted.floating_addresses, networks)
-    reliance.hold(conn, instance.uuid, after)
-    reliance.hold_replaced(conn, instance.uuid, instance.request, after)
+    address_dependencies.hold(conn, instance.uuid, after)
+    address_dependencies.hold_replaced(conn, instance.uuid, instance.request, after)
     return only_fields(after, STORED_FIELDS)
 
 
@@ -125,12 +125,12 @@ def free_left(db: Database, instance: InstanceView) -> None:
         if old_copies.may_run(conn, uuid):
             old_copies.take_over(conn, uuid, left)
         else:
-            for address, role in reliance.outdated(conn, uuid, present.request, is_off=present.is_off):
+            for address, role in address_dependencies.outdated(conn, uuid, present.request, is_off=present.is_off):
                 addresses.unshare(conn, uuid, address, role)
         for address in left:
             addresses.release(conn, uuid, address)
 
-    if _left(db, instance) or reliance.outdated(db, uuid, instance.request, is_off=instance.is_off):
+    if _left(db, instance) or address_dependencies.outdated(db, uuid, instance.request, is_off=instance.is_off):
         db.unit(work)
 
 

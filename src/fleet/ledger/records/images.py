@@ -8,7 +8,7 @@ from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
-from fleet.ledger.records import discs, events
+from fleet.ledger.records import cdroms, events
 from fleet.ledger.records.requests import idempotency
 from fleet.model.errors import Conflict
 from fleet.model.image import IMPORTED_PREFIX, Image, ImageFile, ImageFormat
@@ -38,7 +38,7 @@ SAME_FILES = Sql("""
 HIDE = Sql("UPDATE images SET name = :name, removed_at = 0 WHERE id = :id")
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
 _HAS_INSTANCE = f"""(EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')
-    OR EXISTS (SELECT 1 FROM {discs.IN_USE} WHERE instance_discs.image_id = images.id))"""
+    OR EXISTS (SELECT 1 FROM {cdroms.IN_USE} WHERE instance_discs.image_id = images.id))"""
 # A snapshot keeps the row of its image. It has the whole disk, so it needs the files only of a kernel.
 _NEEDS_FILES = f"(removed_at IS NULL OR format = 'kernel' OR {_HAS_INSTANCE})"
 # Read first and delete by key: a DELETE with this condition would lock rows that creates are writing.
@@ -91,7 +91,7 @@ def by_id(source: Source, image_id: str) -> Image | None:
 
 def in_drives(source: Source, instance_uuid: str) -> tuple[Image | None, ...]:
     """Return an instance's discs by drive, up to the last drive that has one."""
-    ids = discs.inserted_ids(source, instance_uuid)
+    ids = cdroms.inserted_ids(source, instance_uuid)
     drives = range(1, max(ids, default=0) + 1)
     return tuple(by_id(source, ids[drive]) if drive in ids else None for drive in drives)
 
@@ -167,11 +167,11 @@ def remove(db: Database, name: str, *, by: str = "") -> Image | None:
 
 
 def _require_ejected(conn: Connection, image: Image) -> None:
-    users = discs.users(conn, image.id)
+    users = cdroms.users(conn, image.id)
     if not users:
         return
     names = ", ".join(qualified(user.namespace, user.name) for user in users)
-    if len(users) == discs.USERS_SHOWN_MAX:
+    if len(users) == cdroms.USERS_SHOWN_MAX:
         names += " and perhaps more"
     problem = f"the ISO {image.name} is in a drive of {names}"
     remedy = f"eject it first, as with `fleet instance cdrom eject {users[0].uuid} --drive {users[0].drive}`"

@@ -12,12 +12,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, from_row, to_json
 from fleet.ledger.networks import addresses
-from fleet.ledger.records import discs
+from fleet.ledger.records import cdroms
 from fleet.ledger.records.instance_queries import instance_search, watches
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
-from fleet.model import disk_identity, present_hardware
+from fleet.model import disk_identity, present_virtual_hardware
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
@@ -253,9 +253,9 @@ class InstanceView:
     def pending_hardware(self) -> Mapping[str, Any]:
         """The values of its virtual hardware that its domain gets at its next boot, and `reset_variables`."""
         reset = {"reset_variables": True} if "variables_reset" in self.request else {}
-        if "virtual_hardware" not in self.request and present_hardware.FACT not in self.guest:
+        if "virtual_hardware" not in self.request and present_virtual_hardware.FACT not in self.guest:
             return reset
-        return present_hardware.pending_changes(self.guest, self.virtual_hardware) | reset
+        return present_virtual_hardware.pending_changes(self.guest, self.virtual_hardware) | reset
 
     @property
     def is_off(self) -> bool:
@@ -319,9 +319,9 @@ class NewInstance:
     disc_ids: Mapping[int, str] = field(default_factory=dict)  # of the images in its drives, by drive
 
     @property
-    def disc_holds(self) -> list[discs.Hold]:
+    def disc_holds(self) -> list[cdroms.Hold]:
         return [
-            discs.Hold(instance_uuid=self.uuid, drive=drive, image_id=image_id)
+            cdroms.Hold(instance_uuid=self.uuid, drive=drive, image_id=image_id)
             for drive, image_id in self.disc_ids.items()
         ]
 

@@ -12,12 +12,12 @@ from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import discs, images, instances
+from fleet.ledger.records import cdroms, images, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
-from fleet.model import disk_identity, present_hardware
+from fleet.model import disk_identity, present_virtual_hardware
 from fleet.model.admission import Admitted
 from fleet.model.arch import effective_arch
 from fleet.model.data_disks import as_stored
@@ -115,7 +115,7 @@ def _facts_of(domain: Domain) -> dict[str, Any]:
     if domain.macs:
         facts["macs"] = valid_macs(domain.macs)
     if domain.present_hardware:
-        facts[present_hardware.FACT] = present_hardware.as_fact(domain.present_hardware)
+        facts[present_virtual_hardware.FACT] = present_virtual_hardware.as_fact(domain.present_hardware)
     return facts
 
 
@@ -165,7 +165,7 @@ def record_instance(
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
-            disc_ids=discs.ids_named(db, request.cdroms),
+            disc_ids=cdroms.ids_named(db, request.cdroms),
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

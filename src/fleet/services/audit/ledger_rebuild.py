@@ -7,7 +7,7 @@ from typing import Any
 from fleet.ledger import updates
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import unknown_guests
-from fleet.ledger.records import discs, images, instances
+from fleet.ledger.records import cdroms, images, instances
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState
@@ -81,20 +81,20 @@ def _link_later_images(ctx: NodeAccess, whole: Audit, *, dry_run: bool) -> Itera
 
 def _link_later_discs(ctx: NodeAccess, *, dry_run: bool) -> Iterator[dict[str, Any]]:
     db = ctx.database
-    for uuid, cdroms in discs.unlinked(db).items():
+    for uuid, iso_names in cdroms.unlinked(db).items():
         instance = instances.get(db, uuid)
         if instance is None:
             continue
-        known = discs.ids_named(db, cdroms)
-        missing = [name for drive, name in enumerate(cdroms, start=1) if name and drive not in known]
+        known = cdroms.ids_named(db, iso_names)
+        missing = [name for drive, name in enumerate(iso_names, start=1) if name and drive not in known]
         result = "unchanged"
         note = "its ISO is registered again"
         if missing:
             note = f"add the ISO {' and '.join(missing)} again and repeat this, or eject it"
-        if known != discs.inserted_ids(db, uuid):
+        if known != cdroms.inserted_ids(db, uuid):
             result = "would restore" if dry_run else "restored"
             if not dry_run:
-                discs.link(db, uuid)
+                cdroms.link(db, uuid)
         names = {"node": instance.node, "uuid": uuid, "name": instance.name, "namespace": instance.namespace}
         yield {**names, "state": str(instance.state), "result": result, "note": note}
 

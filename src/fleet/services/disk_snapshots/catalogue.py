@@ -14,7 +14,7 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
-from fleet.model.new_hardware import as_in_snapshot
+from fleet.model.new_virtual_hardware import as_in_snapshot
 from fleet.model.request import InstanceRequest
 from fleet.model.spelling import suggestion
 from fleet.names import qualified

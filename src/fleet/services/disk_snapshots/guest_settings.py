@@ -7,7 +7,7 @@ from fleet.model.board import board_version_of
 from fleet.model.errors import FleetError
 from fleet.model.identity import Identity, cloud_init_id
 from fleet.model.interfaces import DERIVED_MACS_VERSION, seed_version_of
-from fleet.model.present_hardware import as_booted
+from fleet.model.present_virtual_hardware import as_booted
 from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.model.stored_request import only_fields
 from fleet.names import qualified

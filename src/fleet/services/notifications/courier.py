@@ -23,7 +23,7 @@ from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.control_plane.outbox import Head
 from fleet.model.notification import GIVE_UP_SECONDS, RETRY_SECONDS_MAX, Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
-from fleet.services.notifications.lanes import Lanes
+from fleet.services.notifications.target_threads import Lanes
 from fleet.telemetry import get_logger, logged_errors
 
 TURN_SECONDS: Final = 4.0

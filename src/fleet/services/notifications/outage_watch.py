@@ -23,7 +23,7 @@ from fleet.model import notification
 from fleet.model.condition import Condition, Severity
 from fleet.model.notification import Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
-from fleet.services.notifications.lanes import Lanes
+from fleet.services.notifications.target_threads import Lanes
 from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 

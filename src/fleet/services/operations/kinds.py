@@ -350,7 +350,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         instead_of_retry="the worker asks for another removal by itself, within ten minutes",
     ),
     OperationKind.CHANGE_DISC: Kind(
-        module="changes.change_disc",
+        module="changes.change_cdrom",
         is_action=True,
         accepts=Accepts(
             verb="change a disc",

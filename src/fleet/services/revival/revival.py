@@ -40,7 +40,7 @@ from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.boot import second_copies
 from fleet.services.operations.engine.submit import CONTENDED, submit
 from fleet.services.operations.obstacles import Situation
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.operations.snapshots.restore import require_fit
 from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.recovery.loss import facts_without_domain, has_run_last
@@ -157,7 +157,7 @@ def _revive(ctx: Context, instance: InstanceView, census: Census, stray_disks: S
                 stray_disks.require_none(instance, disks.names(DiskAction.RESTORED, DiskAction.STRANDED))
             revival_disks.require_possible(ctx.database, instance, disks)
             revived = revival_placement.as_revived(ctx.database, instance, disks)
-            revival = replace(revival, warnings=restored_hardware.warnings(instance, revived))
+            revival = replace(revival, warnings=restored_virtual_hardware.warnings(instance, revived))
             if order.dry_run:
                 result = _foresee(ctx, revived, choice, revival)
             else:

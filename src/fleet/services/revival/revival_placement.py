@@ -22,7 +22,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
-from fleet.model import present_hardware
+from fleet.model import present_virtual_hardware
 from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Busy, Conflict
@@ -36,7 +36,7 @@ from fleet.services.base.features import feature_refusal
 from fleet.services.disk_snapshots import reading
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_surviving_disks
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.operations.snapshots.restore_choice import in_words
 from fleet.services.revival.missing_guests import Census
 from fleet.services.revival.revival_disks import DiskPlan
@@ -203,16 +203,19 @@ def _ask_all(ctx: Context, instance: InstanceView, nodes: Sequence[NodeView]) ->
 def as_revived(db: Database, instance: InstanceView, disks: DiskPlan) -> InstanceView:
     """Return the instance with the virtual hardware and the needs of its new domain, for placement."""
     facts = dict(instance.guest)
-    facts.pop(present_hardware.FACT, None)
+    facts.pop(present_virtual_hardware.FACT, None)
     if disks.snapshot is not None:
         if reading.restores_tpm(db, disks.snapshot.uuid, disks.names(DiskAction.RESTORED)):
             facts["had_tpm"] = True
-        instance = restored_hardware.after_evacuation(db, instance, disks.actions, disks.snapshot.uuid)
+        instance = restored_virtual_hardware.after_evacuation(db, instance, disks.actions, disks.snapshot.uuid)
     return replace(instance, guest=facts)
 
 
 def lacks_features(revived: InstanceView, node: NodeView) -> bool:
-    needed = {*revived.virtual_hardware.features, *map(Feature, present_hardware.features_of_guest(revived.guest))}
+    needed = {
+        *revived.virtual_hardware.features,
+        *map(Feature, present_virtual_hardware.features_of_guest(revived.guest)),
+    }
     return any(feature_refusal(node, feature) for feature in needed)
 
 

@@ -14,7 +14,7 @@ from fleet.ledger.checks import address_list, event_counts, namespace_cleanup, r
 from fleet.ledger.checks.reconcile import PassReport
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
-from fleet.ledger.networks import addresses, old_copies, reliance
+from fleet.ledger.networks import address_dependencies, addresses, old_copies
 from fleet.ledger.nodes import load_history, samples
 from fleet.ledger.records.control_plane import leases, pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
@@ -271,7 +271,7 @@ class Reconciler:
     def tidy_addresses(self) -> None:
         address_list.complete(self.database, ADDRESS_TRANSACTIONS_MAX)
         old_copies.renew(self.database)
-        reliance.renew_networks(self.database)
+        address_dependencies.renew_networks(self.database)
         is_behind = addresses.remove_free(self.database)
         self._addresses.seconds = BACKLOG_SECONDS if is_behind else ADDRESSES_SECONDS
 

@@ -42,7 +42,7 @@ from fleet.services.operations.boot import second_copies
 from fleet.services.operations.moves.evacuate import is_started_again
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.operations.node.node_queries import worker_answers
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.recovery import disk_switches, given_up, live_node, lost_instances, sole_writer
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
@@ -285,7 +285,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if reading.restores_tpm(ctx.database, details.snapshot, details.only_disks):
         able = [name for name in able if has_feature(ctx.database, name, Feature.TPM)]
     current = ChargedInstance(instance, held[0], node.name)
-    restored = restored_hardware.after_evacuation(ctx.database, instance, verdict.disk_actions, details.snapshot)
+    restored = restored_virtual_hardware.after_evacuation(
+        ctx.database, instance, verdict.disk_actions, details.snapshot
+    )
     arriving = _with_disks(replace(current, instance=restored), disk_actions.data_disks_of(verdict.disk_actions))
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]

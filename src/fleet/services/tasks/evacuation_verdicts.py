@@ -30,7 +30,7 @@ from fleet.services.disk_snapshots import history
 from fleet.services.operations.acceptance import refusal_of
 from fleet.services.operations.moves import hardware_moves
 from fleet.services.operations.obstacles import Situation, When
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.recovery import ceph_level, disk_switches, loss, moves_in_doubt, sole_writer
 
 LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
@@ -282,8 +282,8 @@ def _restoring(
     replaced = [name for name in disk_actions.names(actions, DiskAction.RESTORED) if name in namesakes]
     for name in replaced:
         data_lost += f" All data on its disk {name}: {_NAMESAKE}"
-    restored = restored_hardware.after_evacuation(ctx.database, instance, actions, snapshot.uuid)
-    for warning in restored_hardware.warnings(instance, restored):
+    restored = restored_virtual_hardware.after_evacuation(ctx.database, instance, actions, snapshot.uuid)
+    for warning in restored_virtual_hardware.warnings(instance, restored):
         data_lost += f" Note that {warning}."
     if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"

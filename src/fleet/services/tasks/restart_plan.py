@@ -23,7 +23,7 @@ from fleet.placement.moves.guests_by_node import Guest, Needs, Place
 from fleet.placement.moves.loss import Loss
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.tasks import steps
 from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION
 
@@ -94,7 +94,7 @@ def _as_restored(db: Database, guest: Guest, verdict: VerdictDetails, config: Cl
     snapshot = disk_snapshots.get(db, verdict.snapshot or "")
     restores_root = verdict.only_disks is None or ROOT in verdict.only_disks
     if instance is not None and snapshot is not None and restores_root:
-        hardware = restored_hardware.after_restore(db, instance, snapshot).virtual_hardware
+        hardware = restored_virtual_hardware.after_restore(db, instance, snapshot).virtual_hardware
         if hardware != instance.virtual_hardware:
             request = guest.needs.request.model_copy(update={"virtual_hardware": hardware})
             guest = replace(guest, needs=Needs(request, config))

@@ -7,7 +7,7 @@ from typing import Final
 from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 from fleet.model.units import GIB
-from fleet.storage.formats import initramfs, optical_disc
+from fleet.storage.formats import initramfs, iso_image
 from fleet.storage.formats.boot_sector import (
     SECTOR,
     Readable,
@@ -98,7 +98,7 @@ def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = Fa
     stored(0.3.0): nodes must still accept the images that it registered, such as a hybrid disc as a raw disk.
     """
     head = _head(file, name, size)
-    if optical_disc.is_disc(head) and not head.startswith(QCOW2_MAGIC):
+    if iso_image.is_disc(head) and not head.startswith(QCOW2_MAGIC):
         return read_iso_facts(file, name, size, head_only=head_only)
     facts = read_facts(file, name, size, head_only=head_only)
     if facts.format is ImageFormat.KERNEL and not facts.arch:
@@ -118,16 +118,16 @@ def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = Fa
 def read_iso_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
     """Raise BadImage unless the file is a complete disc."""
     head = _head(file, name, size)
-    if not optical_disc.is_disc(head):
+    if not iso_image.is_disc(head):
         raise BadImage(f"{name} is not an ISO file")
-    volume_end = optical_disc.iso_9660_end(head)
+    volume_end = iso_image.iso_9660_end(head)
     # A hybrid disc may have further partitions behind its volume, such as the one that UEFI boots from.
     require_size(name, size, max(volume_end, gpt_end(head), partitions_end(head)))
     if head_only:
         return Facts(ImageFormat.ISO, proves_length=volume_end > 0)
-    udf_end = optical_disc.udf_end(file, head)
+    udf_end = iso_image.udf_end(file, head)
     require_size(name, size, udf_end)
-    boots = optical_disc.boot_ways(file, head)
+    boots = iso_image.boot_ways(file, head)
     return Facts(
         ImageFormat.ISO,
         arch=boots.arch,

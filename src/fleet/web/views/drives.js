@@ -1,6 +1,6 @@
 // The drives of an instance, and their discs.
 
-import { driveActions, startFromDiscButton } from "../actions/disc.js";
+import { driveActions, startFromDiscButton } from "../actions/cdrom.js";
 import { el, nodesOf } from "../lib/dom.js";
 import { empty, link, section, table } from "../ui/widgets.js";
 

@@ -22,7 +22,7 @@ from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import take_snapshot
 from tests.servers import wait_until
-from tests.support.guests.discs import boot_disc, boot_disk, put_image
+from tests.support.guests.cdroms import boot_disc, boot_disk, put_image
 
 pytestmark = pytest.mark.system
 

@@ -4,7 +4,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
+from fleet.hypervisor.libvirt.xml.present_virtual_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.tpm import with_tpm
 
 PLAIN = "<domain><devices /></domain>"

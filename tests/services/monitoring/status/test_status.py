@@ -23,7 +23,7 @@ from fleet.queue import redundancy
 from fleet.services.access.authentication import Caller
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.monitoring import guest_troubles, overview, rule_check
-from fleet.services.monitoring.status import control_plane, survey
+from fleet.services.monitoring.status import control_plane, node_losses
 from fleet.services.monitoring.status.report import StatusReader
 from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup
@@ -285,7 +285,7 @@ def test_large_fleet_keeps_its_survey_and_an_unfinished_one_is_no(ctx, monkeypat
     monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 2)
     reader = StatusReader(ctx)
     assert reader.read().can_lose_host
-    monkeypatch.setattr(survey, "PLANNING_SECONDS", 0)
+    monkeypatch.setattr(node_losses, "PLANNING_SECONDS", 0)
 
     assert reader.read().can_lose_host
     assert "no time to plan the loss of a" in problems(ctx)["room"]

@@ -26,7 +26,7 @@ from tests.hypervisor.image_files import qcow2
 from tests.support.api.api_client import ADMIN, client_for
 from tests.support.api.served import METRICS
 from tests.support.databases.quick_schema import migrate_quickly
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.ledger.fleet_setup import execute
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"

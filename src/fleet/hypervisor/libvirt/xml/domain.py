@@ -39,7 +39,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
     put_interfaces,
     seed_version_in,
 )
-from fleet.hypervisor.libvirt.xml.present_hardware import present_hardware_in
+from fleet.hypervisor.libvirt.xml.present_virtual_hardware import present_hardware_in
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import EXACT_REVISION, revision_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm

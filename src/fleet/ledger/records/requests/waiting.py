@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.networks import addresses
-from fleet.ledger.records import discs, events, instances
+from fleet.ledger.records import cdroms, events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, NewInstance
@@ -81,7 +81,7 @@ def enqueue(
             raise RateLimited(problem, retry_after_seconds=RETRY_AFTER_SECONDS)
         instances.insert(conn, new, None, decision_id)
         for hold in new.disc_holds:
-            if not discs.HOLD.run(conn, asdict(hold)).rowcount:
+            if not cdroms.HOLD.run(conn, asdict(hold)).rowcount:
                 raise NoSuch("image")
         last_place_us = LAST_PLACE.scalar(conn, uuid=new.uuid)
         BEGIN.run(conn, uuid=new.uuid, reason=reason, seconds=seconds, last_place_us=last_place_us)

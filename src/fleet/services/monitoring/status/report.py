@@ -11,10 +11,10 @@ from fleet.services.fencing.node_return import opening_times
 from fleet.services.fencing.recovery_forecast import pause_after
 from fleet.services.monitoring import attention, expiring, overview
 from fleet.services.monitoring.attention import Attention
-from fleet.services.monitoring.status import control_plane, restarts, survey
+from fleet.services.monitoring.status import control_plane, node_losses, restarts
 from fleet.services.monitoring.status.check import Check
 from fleet.services.monitoring.status.host_names import NO_NAMES, HostNames
-from fleet.services.monitoring.status.survey import Survey
+from fleet.services.monitoring.status.node_losses import Survey
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +69,6 @@ class StatusReader:
         began = self._ctx.elapsed()
         if began < self._survey_due:
             return
-        self._survey = survey.take(self._ctx)
+        self._survey = node_losses.take(self._ctx)
         if len(self._survey.guests_by_node) > overview.SMALL_FLEET_NODES:
             self._survey_due = began + pause_after(self._ctx.elapsed() - began)

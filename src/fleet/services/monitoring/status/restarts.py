@@ -10,7 +10,7 @@ from fleet.model.timestamps import format_minute
 from fleet.services.base.context import Context
 from fleet.services.fencing import recovery_forecast
 from fleet.services.monitoring.status.check import Check, Problem
-from fleet.services.monitoring.status.survey import Survey
+from fleet.services.monitoring.status.node_losses import Survey
 from fleet.services.tasks.steps import listed
 
 FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX

@@ -24,7 +24,7 @@ from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
-from fleet.model.new_hardware import with_virtual_hardware
+from fleet.model.new_virtual_hardware import with_virtual_hardware
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation_params import CreateParams
 from fleet.model.request import (
@@ -41,7 +41,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.time_zones import require_known_clock
 from fleet.services.disk_snapshots import catalogue, history, reading
-from fleet.services.images import discs
+from fleet.services.images import cdroms
 from fleet.services.operations.creation import addresses, joining
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
 from fleet.services.scheduling.admit import Planner
@@ -194,7 +194,7 @@ def with_ids(
 ) -> Creation:
     """The request must have passed `prepare`."""
     uuid = ctx.new_uuid()
-    in_drives = discs.named_in(ctx.database, request.cdroms)
+    in_drives = cdroms.named_in(ctx.database, request.cdroms)
     instance = NewInstance(
         uuid=uuid,
         namespace=namespace,
@@ -204,7 +204,7 @@ def with_ids(
         shakenfist_request=shakenfist_request,
         descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
         disk_ids=history.ids_after_create(ctx.database, uuid, request),
-        disc_ids=discs.ids_by_drive(in_drives),
+        disc_ids=cdroms.ids_by_drive(in_drives),
     )
     operation_id = "" if request.external else ctx.new_uuid()
     placement = placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request), **further)
@@ -257,7 +257,7 @@ def placement_request(
 
 def preview_request(ctx: Context, namespace: str, request: InstanceRequest, image: Image | None) -> PlacementRequest:
     """Return the placement request that a create would have. The arguments come from `with_image`."""
-    in_drives = discs.named_in(ctx.database, request.cdroms)
+    in_drives = cdroms.named_in(ctx.database, request.cdroms)
     return placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request))
 
 
@@ -284,6 +284,6 @@ def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[
 def with_defaults(ctx: Context, request: InstanceRequest, image: Image | None) -> InstanceRequest:
     """They apply once. The stored request has the result, so a later change of a setting changes no instance."""
     require_known_clock(request.virtual_hardware.clock)
-    request = with_virtual_hardware(request, image, discs.named_in(ctx.database, request.cdroms))
+    request = with_virtual_hardware(request, image, cdroms.named_in(ctx.database, request.cdroms))
     config = ctx.configuration()
     return with_restart(with_pools(request, config.new_disks_pool), config.default_restart)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import cpu_features, present_hardware
+from fleet.model import cpu_features, present_virtual_hardware
 from fleet.model.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
@@ -94,8 +94,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts[SATA_DISKS] = [name[:FACT_LENGTH_MAX] for name in guest.sata_disks[:FACT_LENGTH_MAX]]
     if guest.io_thread:
         facts["io_thread"] = True
-    if hardware := present_hardware.as_fact(guest.virtual_hardware):
-        facts[present_hardware.FACT] = hardware
+    if hardware := present_virtual_hardware.as_fact(guest.virtual_hardware):
+        facts[present_virtual_hardware.FACT] = hardware
     if guest.tpm_trouble in set(TpmTrouble):
         facts[TPM_TROUBLE] = str(guest.tpm_trouble)
     return facts

@@ -48,7 +48,7 @@ from fleet.services.operations.engine.submit import submit
 from fleet.services.operations.engine.undo import Leftovers, abort_move, leftovers_of
 from fleet.services.operations.moves import displaced_disks
 from fleet.services.operations.power import end_rescue
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 
 CLEAN_UP_SECONDS: Final = 2.0
 ORIGINAL_SECONDS: Final = 5.0
@@ -169,7 +169,7 @@ def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskA
 
 def _with_restored_hardware(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> InstanceView:
     snapshot_uuid = EvacuationParams.of(operation.leased.params).snapshot
-    return restored_hardware.after_evacuation(operation.db, instance, actions, snapshot_uuid)
+    return restored_virtual_hardware.after_evacuation(operation.db, instance, actions, snapshot_uuid)
 
 
 @operation_call("evacuate.mark_receiving", OperationKind.EVACUATE)
@@ -218,7 +218,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     ids = _ids_afterwards(operation, instance, actions)
     if ids != instance.disk_ids:
         changes.append(InstanceChange(uuid=instance.uuid, disk_ids=ids))
-    if patch := restored_hardware.request_patch(instance, _with_restored_hardware(operation, instance, actions)):
+    if patch := restored_virtual_hardware.request_patch(
+        instance, _with_restored_hardware(operation, instance, actions)
+    ):
         changes.append(InstanceChange(uuid=instance.uuid, request_patch=patch))
     put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
     changes += [

@@ -62,7 +62,7 @@ from fleet.model.operation import (
     WorkResult,
 )
 from fleet.model.operation_params import MigrationParams, ResizeParams
-from fleet.model.present_hardware import features_of_guest
+from fleet.model.present_virtual_hardware import features_of_guest
 from fleet.model.task import PARALLEL
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane

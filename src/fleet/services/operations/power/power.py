@@ -34,7 +34,7 @@ from fleet.model.sizes import GuestSizes
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import read_situation, require_accepted
-from fleet.services.operations.boot import boot_settings, disc_boot, second_copies, stale_target
+from fleet.services.operations.boot import boot_settings, cdrom_boot, second_copies, stale_target
 from fleet.services.operations.boot.hardware import Equipment, equipment_of
 from fleet.services.operations.boot.stale_target import Redefinition
 from fleet.services.operations.engine import stalls
@@ -134,7 +134,7 @@ def queue_power_change(
         queue = situation.queue
         assert instance.node_id is not None
         if from_disc:
-            disc_boot.require_possible(situation)
+            cdrom_boot.require_possible(situation)
         if new_tpm and not instance.virtual_hardware.tpm:
             remedy = f"`fleet instance update {qualified(instance.namespace, instance.name)} --tpm`"
             raise Conflict(f"the instance has no TPM; give it one with {remedy}")
@@ -307,7 +307,7 @@ def _hold_back(operation: HeldOperation, instance: InstanceView, *, may_boot: bo
         return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     if may_boot and instance.is_in_rescue:  # the stop before it has failed, or was cancelled
         return operation.end(OperationState.CANCELLED, "its instance is still in a rescue; stop it first")
-    if problem := disc_boot.late_problem(leased, instance):
+    if problem := cdrom_boot.late_problem(leased, instance):
         return operation.end(OperationState.FAILED, problem)
     if leased.kind is OperationKind.STOP:  # not `may_boot`: a guest that a restored ledger shows as paused may be off
         return None

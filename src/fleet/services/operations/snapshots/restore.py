@@ -59,7 +59,7 @@ from fleet.services.operations.engine.held_operation import (
 )
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, AcceptedRequest, submit
 from fleet.services.operations.obstacles import Situation, When
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 from fleet.services.operations.snapshots.restore_choice import RestoreChoice, in_words
 from fleet.services.operations.snapshots.snapshot import deadline_seconds
 from fleet.services.scheduling.advice import scenario_now
@@ -98,11 +98,11 @@ def restore_instance(
         restored = instance
         if ROOT in choice.restored:
             require_fit(ctx, snapshot, instance, disks, with_any_firmware=snapshot.instance_uuid == uuid)
-            restored = restored_hardware.after_restore(db, instance, snapshot)
-            restored_hardware.require_features(db, instance, restored)
+            restored = restored_virtual_hardware.after_restore(db, instance, snapshot)
+            restored_virtual_hardware.require_features(db, instance, restored)
         if reading.restores_tpm(db, snapshot.uuid, disks):
             require_feature(db, instance.node, Feature.TPM)
-        warnings = (*choice.warnings(), *restored_hardware.warnings(instance, restored))
+        warnings = (*choice.warnings(), *restored_virtual_hardware.warnings(instance, restored))
         for earlier in queue:
             is_same = (
                 earlier.kind is OperationKind.RESTORE and RestoreParams.of(earlier.params).snapshot == snapshot.uuid
@@ -266,7 +266,7 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     size = instance.sizes.current._asdict()
     restored = _with_restored_hardware(operation, instance)
     definition = definition_from(operation, restored, RestoreParams.of(leased.params).snapshot, **size)
-    changes_hardware = bool(restored_hardware.changes(instance, restored))
+    changes_hardware = bool(restored_virtual_hardware.changes(instance, restored))
     return RestoreJob(definition, changes_hardware=changes_hardware)
 
 
@@ -275,7 +275,7 @@ def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) ->
     snapshot = disk_snapshots.get(operation.db, RestoreParams.of(operation.leased.params).snapshot)
     if snapshot is None or (only_disks is not None and ROOT not in only_disks):
         return instance
-    return restored_hardware.after_restore(operation.db, instance, snapshot)
+    return restored_virtual_hardware.after_restore(operation.db, instance, snapshot)
 
 
 @operation_call("restore.replacing", OperationKind.RESTORE)
@@ -301,7 +301,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     # The disk is replaced, whatever state the instance has by now.
     replaced = operation.change(
         descent=history.after_restore(operation.db, instance, operation.leased),
-        request_patch=restored_hardware.request_patch(instance, _with_restored_hardware(operation, instance)),
+        request_patch=restored_virtual_hardware.request_patch(instance, _with_restored_hardware(operation, instance)),
     )
     about = {"snapshot": snapshot_uuid, "name": None}
     if snapshot is not None:

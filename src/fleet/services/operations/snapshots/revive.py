@@ -37,7 +37,7 @@ from fleet.services.operations.engine.held_operation import (
     Text,
     operation_call,
 )
-from fleet.services.operations.snapshots import restored_hardware
+from fleet.services.operations.snapshots import restored_virtual_hardware
 
 BLOCK_SECONDS: Final = 5.0
 
@@ -100,11 +100,11 @@ def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) ->
     if params.snapshot is None or ROOT not in (params.only_disks or ()):
         return instance
     snapshot = disk_snapshots.get(operation.db, params.snapshot)
-    return instance if snapshot is None else restored_hardware.after_restore(operation.db, instance, snapshot)
+    return instance if snapshot is None else restored_virtual_hardware.after_restore(operation.db, instance, snapshot)
 
 
 def _hardware_changes(operation: HeldOperation, instance: InstanceView) -> tuple[InstanceChange, ...]:
-    patch = restored_hardware.request_patch(instance, _with_restored_hardware(operation, instance))
+    patch = restored_virtual_hardware.request_patch(instance, _with_restored_hardware(operation, instance))
     return (InstanceChange(uuid=instance.uuid, request_patch=patch),) if patch else ()
 
 

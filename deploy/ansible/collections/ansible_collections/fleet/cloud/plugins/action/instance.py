@@ -8,9 +8,9 @@ from typing import Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils import (
     instance_disks,
-    instance_hardware,
     instance_options,
     instance_replacement,
+    instance_virtual_hardware,
 )
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import (
@@ -172,9 +172,9 @@ class _Steps:
     def apply(self, interfaces: dict[str, object] | None = None, *, needs_stop: bool = False) -> Instance:
         """`interfaces` has the `networks` and `fixed_addresses` that are to change."""
         disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
-        discs = instance_hardware.wanted_discs(self._run, self._instance)
+        discs = instance_virtual_hardware.wanted_discs(self._run, self._instance)
         drives = changed_drives(self._instance.cdroms, discs)
-        instance_hardware.require_discs(self._run, drives.values())
+        instance_virtual_hardware.require_discs(self._run, drives.values())
         migrates = self._migrate()
         # A protected instance would refuse the removal of a disk.
         protects_last = bool(self._options["protected"] and self._disks.keys() - disks.keys())
@@ -367,10 +367,10 @@ class _Steps:
     def _change_devices(self) -> None:
         """This follows the discs, because only empty drives can be taken away."""
         current = self._instance.virtual_hardware
-        changes = instance_hardware.changes(self._run, self._instance)
+        changes = instance_virtual_hardware.changes(self._run, self._instance)
         if not changes:
             return
-        reset = instance_hardware.needed_reset(self._run, self._instance, changes)
+        reset = instance_virtual_hardware.needed_reset(self._run, self._instance, changes)
         if not self._run.is_check:
             self._await_operation()
             self._run.warn(*self._instances.update(self._instance, virtual_hardware=changes, **reset).warnings)

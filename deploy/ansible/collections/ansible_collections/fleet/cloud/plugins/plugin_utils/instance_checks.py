@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_hardware import require_discs
+from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_virtual_hardware import require_discs
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ApiError, Explanation, Instance, NotFound, WaitFailed

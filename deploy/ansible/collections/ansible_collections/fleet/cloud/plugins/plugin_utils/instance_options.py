@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_hardware
+from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_virtual_hardware
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import (
     CannotApply,
     ModuleRun,
@@ -90,7 +90,7 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
         values["custom_resources"] = resources
     if disks := instance_disks.requested(run, replaced):
         values["data_disks"] = disks
-    values |= instance_hardware.requested(run, replaced)
+    values |= instance_virtual_hardware.requested(run, replaced)
     hardware = (hardware_of(replaced) if replaced else {}) | run.given(*HARDWARE)
     values |= {name: value for name, value in hardware.items() if value}
     values |= _wanted_mappings(run, values.get("tags", {}))
@@ -148,7 +148,7 @@ def _wanted_mappings(run: ModuleRun, tags: Mapping[str, str]) -> dict[str, dict[
 def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the values that differ and cannot change in place: those of the instance, and those of the play."""
     wanted = _as_stored(run.given("user_data", *fixed_options(run)), instance)
-    before, after = instance_hardware.fixed_differences(run, instance)
+    before, after = instance_virtual_hardware.fixed_differences(run, instance)
     for name, value in wanted.items():
         current = instance.raw[name]
         is_unknown = not current and instance.origin != "created"  # an adopted or rebuilt guest has no full request

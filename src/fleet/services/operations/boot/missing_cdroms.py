@@ -1,4 +1,4 @@
-"""A disc that a node cannot get keeps no guest off (`agent/discs.py`). The ledger then shows its drive as empty."""
+"""A disc that a node cannot get keeps no guest off (`agent/cdroms.py`). The ledger then shows its drive as empty."""
 
 from typing import Annotated, Final
 
@@ -6,7 +6,7 @@ from pydantic import Field
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import discs
+from fleet.ledger.records import cdroms
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
@@ -28,13 +28,13 @@ def eject(
         # Not only the instance's own node: the destination of a move fetches the disc before the guest arrives.
         if instance is None or charges.on_node(operation.db, uuid, operation.leased.node_id) is None:
             raise OperationLeaseLost
-        if discs.inserted_ids(operation.db, uuid).get(drive) != image_id:
+        if cdroms.inserted_ids(operation.db, uuid).get(drive) != image_id:
             return
         name = dict(enumerate(instance.cdroms, start=1)).get(drive, "")
         emptied = InstanceChange(uuid=uuid, revision=instance.revision, cdroms=with_disc(instance.cdroms, drive, ""))
         plan = Plan(
             changes=(emptied,),
-            discs=(discs.Loaded(instance_uuid=uuid, drive=drive, image_id=None),),
+            discs=(cdroms.Loaded(instance_uuid=uuid, drive=drive, image_id=None),),
             events=(operation.event(MISSING, "warning", drive=drive, image=name, error=error),),
         )
         if submit(operation.ctx, plan):

@@ -21,8 +21,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql
 from fleet.ledger.networks import addresses, records
 from fleet.ledger.networks.addresses import NO_INSTANCE, Address, Role, is_gone
+from fleet.model.address_dependencies import Server, floating_addresses, servers_of
 from fleet.model.cluster_network import Networks
-from fleet.model.reliance import Server, floating_addresses, servers_of
 from fleet.model.stored_request import StoredRequest
 
 ROWS_PER_READ: Final = 1000

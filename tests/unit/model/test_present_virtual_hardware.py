@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.model.image import Firmware
-from fleet.model.present_hardware import as_booted, as_restored, pending_changes
+from fleet.model.present_virtual_hardware import as_booted, as_restored, pending_changes
 from fleet.model.virtual_hardware import VirtualHardware
 
 BIOS = {"machine": "pc-q35-7.2"}

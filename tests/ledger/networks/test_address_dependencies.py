@@ -7,7 +7,7 @@ import pytest
 
 from fleet.ledger import updates
 from fleet.ledger.checks import address_list, duplicate_addresses
-from fleet.ledger.networks import addresses, allocation, changes, records, reliance
+from fleet.ledger.networks import address_dependencies, addresses, allocation, changes, records
 from fleet.model.errors import AddressTaken
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
@@ -153,7 +153,7 @@ def test_rows_that_an_earlier_release_has_not_written_are_added(db, ctx):
     assert free(ctx) == 2
 
     address_list.complete(db)
-    reliance.renew_networks(db)
+    address_dependencies.renew_networks(db)
 
     assert free(ctx) == 0
     with pytest.raises(AddressTaken, match="floating"):

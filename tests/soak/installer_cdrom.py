@@ -4,7 +4,7 @@ The installer runs on the screen. It asks for the host's name, and at its end fo
 like a system installed by hand: no cloud-init, no serial console, no guest agent, and DHCP on the card's present name.
 The disc boots with BIOS and UEFI. It installs GRUB for the firmware that has booted it, with UEFI only in `EFI/debian`.
 
-`python -m tests.soak.installer_disc` makes the disc and prints its path.
+`python -m tests.soak.installer_cdrom` makes the disc and prints its path.
 """
 
 import lzma

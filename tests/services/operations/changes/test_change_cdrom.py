@@ -6,11 +6,11 @@ from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import images, instances, operations
 from fleet.model.progress import never, no_progress
-from fleet.services.operations.boot.missing_discs import MISSING
+from fleet.services.operations.boot.missing_cdroms import MISSING
 from fleet.services.operations.engine.cancel import cancel
 from tests.support.ledger import fleet_setup
 from tests.support.rigs.disk_setup import TwoNodes
-from tests.support.services.disc_setup import without_downloads
+from tests.support.services.cdrom_setup import without_downloads
 from tests.support.services.rescue_setup import rescue_image
 from tests.support.services.update_setup import history
 from tests.support.storage.iso_files import add_iso

@@ -3,7 +3,7 @@
 from fleet.ledger.records import images
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
-from fleet.services.operations.changes.change_disc import change_disc
+from fleet.services.operations.changes.change_cdrom import change_disc
 from fleet.services.operations.power.power import change_power
 from tests.overlap import choices
 from tests.overlap.choices import one_of

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import discs, images, operations
+from fleet.ledger.records import cdroms, images, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
@@ -31,7 +31,7 @@ from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkR
 from fleet.model.operation_params import DiscParams
 from fleet.model.virtual_hardware import with_disc
 from fleet.services.base.context import Context
-from fleet.services.images import discs as disc_images
+from fleet.services.images import cdroms as iso_images
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.boot.hardware import Equipment, equipment_of
 from fleet.services.operations.disks.data_disks import interruption_of
@@ -64,7 +64,7 @@ def change_disc(
         situation = read_situation(ctx.database, uuid, namespace)
         instance = situation.instance
         require_accepted(KIND, situation, When.SOON)
-        image = None if image_name is None else disc_images.find(ctx.database, image_name, "image")
+        image = None if image_name is None else iso_images.find(ctx.database, image_name, "image")
         params = DiscParams(drive=drive, image_id=image.id if image else None)
         settled = _settled(situation, params)
         if settled is not None:
@@ -87,7 +87,7 @@ def change_disc(
             events=(Event("instance", uuid, "disc change requested", payload, by=by),),
         )
         if image is not None:
-            hold = discs.Hold(instance_uuid=uuid, drive=drive, image_id=image.id, operation_uuid=operation.uuid)
+            hold = cdroms.Hold(instance_uuid=uuid, drive=drive, image_id=image.id, operation_uuid=operation.uuid)
             plan = replace(plan, discs=(hold,))
         if submit(ctx, plan, "api_after_disc_commit_before_wake"):
             must_wait = image is not None and not instance.is_off and not instance.virtual_hardware.drives
@@ -179,7 +179,7 @@ def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | No
 def done(operation: HeldOperation, *, needs_restart: bool = False) -> WorkResult:
     drive = DiscParams.of(operation.leased.params).drive
     disc = _new_disc(operation)
-    loaded = discs.Loaded(instance_uuid=operation.instance_uuid, drive=drive, image_id=disc.id if disc else None)
+    loaded = cdroms.Loaded(instance_uuid=operation.instance_uuid, drive=drive, image_id=disc.id if disc else None)
     if disc is None:
         event = operation.event("disc ejected", drive=drive)
     elif needs_restart:
@@ -188,8 +188,8 @@ def done(operation: HeldOperation, *, needs_restart: bool = False) -> WorkResult
         event = operation.event("disc inserted", drive=drive, image=disc.name)
 
     def settle(instance: InstanceView) -> WorkResult:
-        cdroms = with_disc(instance.cdroms, drive, disc.name if disc else "")
-        change = InstanceChange(uuid=instance.uuid, revision=instance.revision, cdroms=cdroms)
+        names = with_disc(instance.cdroms, drive, disc.name if disc else "")
+        change = InstanceChange(uuid=instance.uuid, revision=instance.revision, cdroms=names)
         plan = Plan(changes=(change,), discs=(loaded,), events=(event,))
         return operation.settle(plan, step=NEXT_START if needs_restart and disc else "")
 

@@ -5,12 +5,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent import discs, migrate, stale_target
+from fleet.agent import cdroms, migrate, stale_target
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import raise_if_cancelled, refused
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import MigrationStep
-from fleet.services.operations.boot import missing_discs
+from fleet.services.operations.boot import missing_cdroms
 
 DISC = Image(id="i", name="live", format=ImageFormat.ISO, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))
 SPEC = DomainSpec(uuid="u", name="box", cpus=1, memory_mb=16, disk_gb=1, discs=(DISC,))
@@ -20,7 +20,7 @@ SPEC = DomainSpec(uuid="u", name="box", cpus=1, memory_mb=16, disk_gb=1, discs=(
 def attempt():
     """Its download outlasts the patience of a boot."""
     attempt = Mock()
-    attempt.worker.monotonic.side_effect = count(step=discs.PATIENCE_SECONDS)
+    attempt.worker.monotonic.side_effect = count(step=cdroms.PATIENCE_SECONDS)
     attempt.cancelled.return_value = False
     attempt.is_interrupted.return_value = False
     attempt.driver.fetch_image.side_effect = lambda _image, _progress, cancelled: raise_if_cancelled(cancelled)
@@ -35,11 +35,11 @@ def job():
 
 
 def has_ejected(attempt):
-    return any(call.args[0] is missing_discs.eject for call in attempt.call.call_args_list)
+    return any(call.args[0] is missing_cdroms.eject for call in attempt.call.call_args_list)
 
 
 def test_boot_does_not_wait_for_a_slow_download(attempt):
-    assert discs.fetch_or_eject(attempt, SPEC).disc_in(1) is None
+    assert cdroms.fetch_or_eject(attempt, SPEC).disc_in(1) is None
     assert has_ejected(attempt)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.client import Client
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.programs.browser import open_page
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 

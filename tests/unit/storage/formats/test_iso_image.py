@@ -8,7 +8,7 @@ import pytest
 
 from fleet.model.image import ImageFormat
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts, boot_warnings, read_facts, read_new_facts
-from fleet.storage.formats.optical_disc import BLOCK
+from fleet.storage.formats.iso_image import BLOCK
 from tests.support.storage.iso_files import iso
 
 X64 = b"BOOTX64 EFI"

@@ -1,4 +1,4 @@
-"""When a start may boot from the first drive. `hypervisor/libvirt/boot/from_disc.py` says how it applies only once."""
+"""When a start may boot from the first drive. `hypervisor/libvirt/boot/from_cdrom.py` says how it applies only once."""
 
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView

@@ -12,7 +12,7 @@ from fleet.model.disk_actions import DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
 from fleet.model.guest_devices import GuestFirmware
-from fleet.model.present_hardware import as_restored
+from fleet.model.present_virtual_hardware import as_restored
 from fleet.model.stored_request import without_fields
 from fleet.services.base.features import require_feature
 from fleet.services.operations.engine.guest_facts import firmware_of

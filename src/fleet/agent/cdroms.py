@@ -12,7 +12,7 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.image import Image
-from fleet.services.operations.boot import missing_discs
+from fleet.services.operations.boot import missing_cdroms
 
 PATIENCE_SECONDS: Final = 120.0  # for all discs of a guest that waits for its boot
 
@@ -61,7 +61,7 @@ def fetch_or_eject(attempt: OperationAttempt, spec: DomainSpec, seconds: float =
                 if attempt.is_interrupted():
                     raise
                 problem = f"its download did not end within {seconds:g} s"
-            attempt.call(missing_discs.eject, drive, disc.id, problem)
+            attempt.call(missing_cdroms.eject, drive, disc.id, problem)
             spec = spec.with_disc(drive, None)
     if has_waited:
         attempt.take_slot()

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Outdated, Plan, Written
-from fleet.ledger.records import discs, images, instances
+from fleet.ledger.records import cdroms, images, instances
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
@@ -24,7 +24,7 @@ def guest(db, **fields):
 
 
 def holding(made, image):
-    hold = discs.Hold(instance_uuid=made.uuid, drive=2, image_id=image.id, operation_uuid=made.operation_id)
+    hold = cdroms.Hold(instance_uuid=made.uuid, drive=2, image_id=image.id, operation_uuid=made.operation_id)
     return Plan(discs=(hold,))
 
 
@@ -68,11 +68,11 @@ def test_change_of_a_drive_frees_the_disc_before(db):
     second = add_iso(db, "second")
     _, made = guest(db, cdroms=["installer"])
 
-    for image_id, cdroms, freed in ((second.id, ["second"], "installer"), (None, [], "second")):
-        loaded = discs.Loaded(instance_uuid=made.uuid, drive=1, image_id=image_id)
-        apply(db, [Plan(changes=(InstanceChange(uuid=made.uuid, cdroms=cdroms),), discs=(loaded,))])
+    for image_id, names, freed in ((second.id, ["second"], "installer"), (None, [], "second")):
+        loaded = cdroms.Loaded(instance_uuid=made.uuid, drive=1, image_id=image_id)
+        apply(db, [Plan(changes=(InstanceChange(uuid=made.uuid, cdroms=names),), discs=(loaded,))])
 
-        assert list(instances.get(db, made.uuid).cdroms) == cdroms
+        assert list(instances.get(db, made.uuid).cdroms) == names
         assert images.remove(db, freed)
     assert instances.get(db, made.uuid).virtual_hardware.tablet
 
@@ -92,7 +92,7 @@ def test_removal_waits_for_an_uncommitted_use_and_is_refused(maria, mariadb_ledg
     _, made = guest(maria)
 
     with open_transaction(maria) as conn:
-        discs.HOLD.run(conn, instance_uuid=made.uuid, drive=1, operation_uuid="", image_id=added.id)
+        cdroms.HOLD.run(conn, instance_uuid=made.uuid, drive=1, operation_uuid="", image_id=added.id)
         removal = Other(mariadb_ledger_url, partial(images.remove, name="installer"))
         removal.stands(maria)
 

@@ -1,20 +1,20 @@
-"""Inserting or ejecting a disc on its guest's node. `services/operations/changes/change_disc.py` has the steps."""
+"""Inserting or ejecting a disc on its guest's node. `services/operations/changes/change_cdrom.py` has the steps."""
 
-from fleet.agent import discs, sleep, update
+from fleet.agent import cdroms, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import CHANGING_STEP, WorkResult
 from fleet.model.operation_params import DiscParams
-from fleet.services.operations.changes import change_disc
+from fleet.services.operations.changes import change_cdrom
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.begin(change_disc.begin)
+    job = attempt.begin(change_cdrom.begin)
     if isinstance(job, WorkResult):
         return job
     if job.sleeping:  # its saved memory knows the old disc
-        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(change_disc.failed, why))
+        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(change_cdrom.failed, why))
     result = _change(attempt, job.spec, DiscParams.of(attempt.leased.params).drive)
     update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     return result
@@ -23,8 +23,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def _change(attempt: OperationAttempt, spec: DomainSpec, drive: int) -> WorkResult:
     try:
         if attempt.leased.step != CHANGING_STEP:  # otherwise no cancel may end it, and the node has had the disc
-            discs.fetch(attempt, spec.disc_in(drive))
-        ended = attempt.call(change_disc.changing, attempt.lease_seconds)
+            cdroms.fetch(attempt, spec.disc_in(drive))
+        ended = attempt.call(change_cdrom.changing, attempt.lease_seconds)
         if ended is not None:
             return ended
         attempt.fault("worker_before_hypervisor_change_disc")
@@ -33,6 +33,6 @@ def _change(attempt: OperationAttempt, spec: DomainSpec, drive: int) -> WorkResu
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
-        return attempt.call(change_disc.failed, error.detail)
+        return attempt.call(change_cdrom.failed, error.detail)
     attempt.fault("worker_after_hypervisor_change_disc")
-    return attempt.settle(change_disc.done, needs_restart=not has_drives)
+    return attempt.settle(change_cdrom.done, needs_restart=not has_drives)

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.client import Client
 from tests.ansible.controller import Controller, task
-from tests.support.guests.discs import boot_disc
+from tests.support.guests.cdroms import boot_disc
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 
 pytestmark = pytest.mark.system

@@ -5,7 +5,7 @@ from unittest.mock import patch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.model.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
-from fleet.services.operations.changes.change_disc import change_disc
+from fleet.services.operations.changes.change_cdrom import change_disc
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
 from tests.support.ledger import fleet_setup
