@@ -237,20 +237,20 @@ NOVNC = Need(
     file="usr/share/novnc/core/rfb.js",
     installs=False,  # it depends on Node.js and on OpenStack's libraries
 )
-GRUB_DISC = Need(
-    name="GRUB's disc",
+GRUB_CDROM = Need(
+    name="GRUB's CD-ROM",
     commands=(),
     packages=("grub-rescue-pc",),
-    override="FLEET_TEST_GRUB_DISC",
-    serves="tests that boot a disc and type on its screen",
+    override="FLEET_TEST_GRUB_CDROM",
+    serves="tests that boot a CD-ROM and type on its screen",
     file="usr/lib/grub-rescue/grub-rescue-cdrom.iso",
     installs=False,
 )
-MEMTEST_DISC = Need(
-    name="Memtest's disc",
+MEMTEST_CDROM = Need(
+    name="Memtest's CD-ROM",
     commands=(),
     packages=("memtest86+",),
-    override="FLEET_TEST_MEMTEST_DISC",
+    override="FLEET_TEST_MEMTEST_CDROM",
     serves="tests of a screen that keeps changing",
     file="usr/lib/memtest86+/memtest86+x64.iso",
     installs=False,  # it would add itself to this machine's boot menu
@@ -338,8 +338,8 @@ SYSTEM_NEEDS = (
     CHROMIUM,
     XTERM,
     NOVNC,
-    GRUB_DISC,
-    MEMTEST_DISC,
+    GRUB_CDROM,
+    MEMTEST_CDROM,
     MTOOLS,
     SHIM,
     SIGNED_GRUB,
@@ -347,7 +347,7 @@ SYSTEM_NEEDS = (
     RESTIC,
     GARAGE,
 )
-LAB_NEEDS = (MMDEBSTRAP, SYSTEMD_NSPAWN, IP, SSH, DNSMASQ, GRUB_DISC, MEMTEST_DISC)
+LAB_NEEDS = (MMDEBSTRAP, SYSTEMD_NSPAWN, IP, SSH, DNSMASQ, GRUB_CDROM, MEMTEST_CDROM)
 
 
 def find(need: Need) -> Program | Missing:

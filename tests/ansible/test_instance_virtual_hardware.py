@@ -1,4 +1,4 @@
-"""Discs, firmware and tablet in plays and in the inventory."""
+"""CD-ROMs, firmware and tablet in plays and in the inventory."""
 
 import json
 
@@ -6,7 +6,7 @@ import pytest
 
 from fleet.client import Client
 from tests.ansible.controller import Controller, task
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 
 pytestmark = pytest.mark.system
@@ -18,8 +18,8 @@ SECURE = {"name": "box", "firmware": "secure"}
 
 
 def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url):
-    (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
-    (tmp_path / "newer.iso").write_bytes(boot_disc("newer"))
+    (tmp_path / "installer.iso").write_bytes(boot_cdrom("installer"))
+    (tmp_path / "newer.iso").write_bytes(boot_cdrom("newer"))
     image = {"name": "installer", "src": str(tmp_path / "installer.iso")}
     steps = {
         "try before the image": ("changed", task("instance", check=True, **BOX)),
@@ -29,10 +29,10 @@ def test_plays_are_idempotent_and_check_mode_changes_nothing(tmp_path, redis_url
         "create": ("changed", task("instance", **BOX)),
         "create again": ("ok", task("instance", **BOX)),
         "other seed": ("failed", task("instance", name="box", seed=True)),
-        "unknown disc": ("failed", task("instance", name="box", cdroms=["", "absent"])),
-        "replace a disc in use": ("failed", task("image", name="installer", src="newer.iso", replace=True)),
+        "unknown CD-ROM": ("failed", task("instance", name="box", cdroms=["", "absent"])),
+        "replace a CD-ROM in use": ("failed", task("image", name="installer", src="newer.iso", replace=True)),
         "stop": ("changed", task("instance", state="stopped", **BOX)),
-        "boot the disc": ("changed", task("instance", name="box", state="running", boot="cdrom")),
+        "boot the CD-ROM": ("changed", task("instance", name="box", state="running", boot="cdrom")),
         "try to swap": ("changed", task("instance", check=True, **SWAPPED)),
         "unchanged": ("ok", task("instance", tablet=True, **BOX)),
         "swap": ("changed", task("instance", **SWAPPED)),

@@ -26,7 +26,7 @@ DOCUMENTS = """
         WHERE m.details <> '{}'
 """
 FORMS: dict[str, type[StoredForm]] = {
-    "change_disc": operation_params.DiscParams,
+    "change_disc": operation_params.CdromParams,
     "clean": operation_params.CleanParams,
     "evacuate": operation_params.EvacuationParams,
     "fork": operation_params.ForkParams,

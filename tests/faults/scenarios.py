@@ -25,7 +25,7 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.ledger.fleet_setup import charged_to, execute
 from tests.support.rigs.attempts import worker_of
 from tests.support.services.update_setup import history
@@ -234,25 +234,25 @@ class DrainRescue(StopRescue):
         self.post(f"/nodes/{SOURCE}/drain", parallel=1)
 
 
-class InsertDisc(Scenario):
+class InsertCdrom(Scenario):
     fields: ClassVar = {"virtual_hardware": {"drives": True}}
-    disc = "installer"
+    cdrom = "installer"
 
     def prepare(self) -> None:
-        if images.get(self.rig.db, self.disc) is None:
-            file = self.cluster.folder / self.disc
-            file.write_bytes(boot_disc(self.disc))
-            self.cluster.request("POST", "/images", {"name": self.disc, "path": str(file)})
+        if images.get(self.rig.db, self.cdrom) is None:
+            file = self.cluster.folder / self.cdrom
+            file.write_bytes(boot_cdrom(self.cdrom))
+            self.cluster.request("POST", "/images", {"name": self.cdrom, "path": str(file)})
         super().prepare()
 
     def request(self) -> None:
-        self.cluster.request("PUT", f"/instances/{self.uuid}/cdroms/1", {"image": self.disc})
+        self.cluster.request("PUT", f"/instances/{self.uuid}/cdroms/1", {"image": self.cdrom})
 
     def check(self, *, done: bool) -> None:
         super().check(done=done)
-        self.expect_discs([self.disc])
+        self.expect_cdroms([self.cdrom])
 
-    def expect_discs(self, names: list[str]) -> None:
+    def expect_cdroms(self, names: list[str]) -> None:
         instance = self.rig.instance(self.uuid)
         assert list(instance.cdroms) == names
         assert instance.node is not None
@@ -260,22 +260,22 @@ class InsertDisc(Scenario):
             with self.cluster.domain(instance.node, self.uuid) as domain:
                 assert domain.XMLDesc().count(".iso' startupPolicy") == len(names)
         else:
-            assert read_state(self.rig.driver(instance.node).path).discs[self.uuid] == names
+            assert read_state(self.rig.driver(instance.node).path).cdroms[self.uuid] == names
 
 
-class EjectDisc(InsertDisc):
-    fields: ClassVar = {"cdroms": [InsertDisc.disc]}
+class EjectCdrom(InsertCdrom):
+    fields: ClassVar = {"cdroms": [InsertCdrom.cdrom]}
 
     def request(self) -> None:
         self.cluster.request("DELETE", f"/instances/{self.uuid}/cdroms/1")
 
     def check(self, *, done: bool) -> None:
         self.expect(self.uuid, "running", SOURCE)
-        self.expect_discs([])
+        self.expect_cdroms([])
 
 
-class MigrateWithDisc(InsertDisc):
-    fields = EjectDisc.fields
+class MigrateWithCdrom(InsertCdrom):
+    fields = EjectCdrom.fields
     home = DESTINATION
 
     def request(self) -> None:

@@ -1,4 +1,4 @@
-"""Screens and discs of confined guests. `conftest.py` checks afterwards that AppArmor has denied nothing."""
+"""Screens and CD-ROMs of confined guests. `conftest.py` checks afterwards that AppArmor has denied nothing."""
 
 import base64
 import contextlib
@@ -14,7 +14,7 @@ from fleet.client import Client
 from tests.deploy.site import inside
 from tests.lab.guests import Guest, created, deleted_afterwards
 from tests.lab.lab import Lab, wait_for
-from tests.provision import GRUB_DISC, required
+from tests.provision import GRUB_CDROM, required
 from tests.support.guests.screen_text import screen_text, vga_font
 from tests.support.guests.text_console import TextConsole
 from tests.support.guests.vnc_viewer import viewing
@@ -30,9 +30,9 @@ def font(host_packages):
 
 
 @pytest.fixture(scope="module")
-def discs(lab):
-    """Two copies of GRUB's disc, with different labels."""
-    original = Path(required(GRUB_DISC).path).read_bytes()
+def cdroms(lab):
+    """Two copies of GRUB's CD-ROM, with different labels."""
+    original = Path(required(GRUB_CDROM).path).read_bytes()
     with contextlib.ExitStack() as undo:
         for name, label in LABELS.items():
             lab.control.path(f"/root/{name}.iso").write_bytes(original.replace(GRUB_LABEL, label.encode(), 1))
@@ -64,17 +64,17 @@ def listening_sockets(guest: Guest, machine) -> list[str]:
     return [line for line in machine.run("ss -Hlntup").splitlines() if owner in line]
 
 
-def open_discs(guest: Guest, machine) -> list[str]:
+def open_cdroms(guest: Guest, machine) -> list[str]:
     files = machine.run(f"readlink /proc/{guest.qemu_pid(machine)}/fd/*", check=False).splitlines()
     return [file for file in files if file.endswith(".iso")]
 
 
-def grub_reads(screen: TextConsole, disc: str) -> None:
+def grub_reads(screen: TextConsole, cdrom: str) -> None:
     """GRUB forgets what it has read after two seconds, and the typing takes longer."""
     screen.answer("grub>", "clear")
     screen.shows(r"\A\s*grub>\Z")
     screen.answer("grub>", "ls (cd)")
-    screen.shows(LABELS[disc])
+    screen.shows(LABELS[cdrom])
 
 
 def test_keys_screenshot_and_screen_reach_a_confined_guest(lab, font):
@@ -92,9 +92,9 @@ def test_keys_screenshot_and_screen_reach_a_confined_guest(lab, font):
             screen.save_picture("lab-tiny")
 
 
-@pytest.mark.usefixtures("discs")
+@pytest.mark.usefixtures("cdroms")
 @pytest.mark.parametrize("pool", ["default", "bulk"], ids=["nfs", "local"])
-def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(lab, font, pool):
+def test_guest_migrates_with_its_cdrom_and_an_open_screen_and_changes_the_cdrom(lab, font, pool):
     with deleted_afterwards(lab, "box"):
         lab.complete(f"instance create box --cdrom first --memory 128M --disk 1G --pool {pool} --node h2")
         box = Guest(lab, "box")
@@ -116,17 +116,17 @@ def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(la
             grub_reads(screen, "first")
 
             lab.complete("instance cdrom eject box")
-            assert open_discs(box, lab.h1) == []
+            assert open_cdroms(box, lab.h1) == []
 
             lab.complete("instance cdrom insert box second")
-            assert len(open_discs(box, lab.h1)) == 1
-            lab.fleet("instance keys box ctrl-alt-del")  # SeaBIOS cannot read a disc that came after its start
+            assert len(open_cdroms(box, lab.h1)) == 1
+            lab.fleet("instance keys box ctrl-alt-del")  # SeaBIOS cannot read a CD-ROM that came after its start
             screen.shows("GNU GRUB")
             screen.viewer.type("c")
             grub_reads(screen, "second")
-            screen.save_picture(f"lab-changed-disc-{pool}")
+            screen.save_picture(f"lab-changed-cdrom-{pool}")
 
-            lab.complete("snapshot create box --name with-disc")  # libvirt writes the guest's profile anew
+            lab.complete("snapshot create box --name with-cdrom")  # libvirt writes the guest's profile anew
             [snapshot] = lab.json("snapshot list --instance box")["items"]
             lab.fleet(f"snapshot delete {snapshot['uuid']}")
             grub_reads(screen, "second")
@@ -135,5 +135,5 @@ def test_guest_migrates_with_its_disc_and_an_open_screen_and_changes_the_disc(la
         lab.complete("instance migrate box --to h2")
 
         box.assert_confined_kvm(lab.h2)
-        assert open_discs(box, lab.h2) == []
+        assert open_cdroms(box, lab.h2) == []
         assert LABELS["second"] in screen_text(screenshot(lab, "box"), font)

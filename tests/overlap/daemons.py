@@ -57,8 +57,8 @@ REFUSABLE = {
     "attach_disks",
     "rescue",
     "remove_rescue",
-    "change_disc",
-    "start_from_disc",
+    "change_cdrom",
+    "start_from_cdrom",
     "move_disk",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}

@@ -37,7 +37,7 @@ class Guest:
     has_free_port: bool = True
     rescue: Rescue | None = None  # the latest
     is_in_rescue: bool = False
-    discs: tuple[str, ...] | None = None  # the names in the drives of its process or its next boot; None: no drives
+    cdroms: tuple[str, ...] | None = None  # the names in the drives of its process or its next boot; None: no drives
     has_tpm: bool = False  # the device
     starts: int = 0
     networks_revision: int = 0

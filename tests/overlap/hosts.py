@@ -28,7 +28,7 @@ from fleet.model.rescue import Rescue
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from fleet.model.tpm import TpmTrouble
-from fleet.model.virtual_hardware import with_disc, without_empty_end
+from fleet.model.virtual_hardware import with_cdrom, without_empty_end
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History
 from tests.overlap.guests import Guest, Shape
@@ -210,7 +210,7 @@ class Host(HostCopies, HostFirmware, HostMigrations):
                     del self.pools[pool].folders[spec.uuid]
             raise failure
         shape = Shape(spec.cpus, spec.memory_mb)
-        self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape, discs=_discs_of(spec))
+        self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape, cdroms=_cdroms_of(spec))
         self._put_firmware(spec)
         if spec.virtual_hardware.tpm:
             self.provide_tpm(spec)
@@ -245,9 +245,9 @@ class Host(HostCopies, HostFirmware, HostMigrations):
         guest.starts += 1
         self.write(uuid)
 
-    def start_from_disc(self, uuid, progress=None):
-        if not any((self._existing(uuid).discs or ())[:1]):
-            raise refused("the guest has no disc in drive 1")
+    def start_from_cdrom(self, uuid, progress=None):
+        if not any((self._existing(uuid).cdroms or ())[:1]):
+            raise refused("the guest has no CD-ROM in drive 1")
         self.start(uuid)
 
     def fetch_image(self, image, progress, cancelled):
@@ -260,20 +260,20 @@ class Host(HostCopies, HostFirmware, HostMigrations):
     def put_virtual_hardware(self, spec):
         guest = self._existing(spec.uuid)
         if not guest.is_active and not guest.is_saved:
-            guest.discs = _discs_of(spec)
+            guest.cdroms = _cdroms_of(spec)
             self._put_firmware(spec)
         is_reset = not spec.variables_reset or self.has_reset_variables(spec.uuid, spec.variables_reset)
         has_firmware = is_reset and guest.has_tpm == spec.virtual_hardware.tpm
-        return has_firmware and spec.virtual_hardware.drives == (guest.discs is not None)
+        return has_firmware and spec.virtual_hardware.drives == (guest.cdroms is not None)
 
-    def change_disc(self, spec, drive):
+    def change_cdrom(self, spec, drive):
         guest = self._existing(spec.uuid)
         if guest.is_saved or guest.is_in_rescue or spec.uuid in self.transfers:
-            raise Violation("a disc changes at the wrong time", spec.name)
-        if guest.is_active and guest.discs is None:
+            raise Violation("a CD-ROM changes at the wrong time", spec.name)
+        if guest.is_active and guest.cdroms is None:
             return False
-        disc = spec.disc_in(drive)
-        guest.discs = tuple(with_disc(guest.discs or (), drive, disc.name if disc else ""))
+        cdrom = spec.cdrom_in(drive)
+        guest.cdroms = tuple(with_cdrom(guest.cdroms or (), drive, cdrom.name if cdrom else ""))
         return True
 
     def assign(self, spec):
@@ -442,6 +442,6 @@ class Host(HostCopies, HostFirmware, HostMigrations):
             self.pools[pool].mark_creating(spec.uuid)
 
 
-def _discs_of(spec: DomainSpec) -> tuple[str, ...] | None:
-    names = without_empty_end([disc.name if disc else "" for disc in spec.discs])
+def _cdroms_of(spec: DomainSpec) -> tuple[str, ...] | None:
+    names = without_empty_end([cdrom.name if cdrom else "" for cdrom in spec.cdroms])
     return tuple(names) if spec.virtual_hardware.drives else None

@@ -254,18 +254,18 @@ def _check_rescue(world: World, instance, host, shown: str) -> None:
         raise Violation("a rescue differs from the domain", f"{shown}: {instance.rescue}, disk: {has_rescue_disk}")
 
 
-def _check_discs(world: World, instance, guest, shown: str) -> None:
+def _check_cdroms(world: World, instance, guest, shown: str) -> None:
     in_drives = images.in_drives(world.db, instance.uuid)
-    held = [disc.name if disc and images.get(world.db, disc.name) == disc else "" for disc in in_drives]
+    held = [cdrom.name if cdrom and images.get(world.db, cdrom.name) == cdrom else "" for cdrom in in_drives]
     if held != list(instance.cdroms):
         raise Violation("an ISO in a drive is not held", f"{shown}: {instance.cdroms}, held: {held}")
-    if not guest.is_active or guest.discs is None or list(guest.discs) == held:
+    if not guest.is_active or guest.cdroms is None or list(guest.cdroms) == held:
         return
     # Its next boot corrects the drive.
     unreported = world.db.rows("SELECT instance_uuid FROM operations WHERE kind = 'change_disc' AND state <> 'done'")
     given_up = world.db.rows(f"SELECT object_id AS instance_uuid FROM events WHERE message = '{MISSING}'")
     if instance.uuid not in {row["instance_uuid"] for row in (*unreported, *given_up)}:
-        raise Violation("a disc differs from the domain", f"{shown}: {instance.cdroms}, domain: {guest.discs}")
+        raise Violation("a CD-ROM differs from the domain", f"{shown}: {instance.cdroms}, domain: {guest.cdroms}")
 
 
 def _check_instance(world: World, instance) -> None:
@@ -290,7 +290,7 @@ def _check_instance(world: World, instance) -> None:
     if guest.spec.record != record_of(instance):
         raise Violation("a domain lacks an update", f"{shown}: {guest.spec.record}")
     _check_interfaces(world, instance, guest, shown)
-    _check_discs(world, instance, guest, shown)
+    _check_cdroms(world, instance, guest, shown)
     sizes = node.host.sizes(instance.uuid)
     if instance.has_cores_or_pages and instance.is_off:  # its start gives it the size of its charge
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)

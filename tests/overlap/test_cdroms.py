@@ -1,4 +1,4 @@
-"""The change of a disc, while other work meets it at each step. The settling compares the drives with the ledger."""
+"""The change of a CD-ROM, while other work meets it at each step. The settling compares the drives with the ledger."""
 
 import pytest
 
@@ -11,8 +11,8 @@ from tests.overlap.settling import settle, settle_and_check
 STAGES = (
     "",
     "run n1 a.change_disc hypervisor.downloading",
-    "run n1 a.change_disc hypervisor.change_disc",
-    "run n1 a.change_disc disc.done",
+    "run n1 a.change_disc hypervisor.change_cdrom",
+    "run n1 a.change_disc cdrom.done",
 )
 FENCE = "power_off n1; evacuate n1; lead; wait 20; lead; wait 20; lead"
 # What meets the change, and what becomes of the instance.
@@ -33,7 +33,7 @@ def world():
     with simulated_world() as world:
         do(world, "node n1 4 nfs; pool n1 nfs; create_in_pool a; run n1 a.create; node n2 4 nfs; pool n2 nfs")
         do(world, "insert a red; run n1 a.change_disc; power a reboot; run n1 a.reboot")
-        assert guest(world).discs == ("red",)
+        assert guest(world).cdroms == ("red",)
         yield world
 
 
@@ -58,13 +58,13 @@ def test_neither_iso_can_be_removed_during_the_change(world, stage):
 
 
 def test_cancel_comes_too_late_once_the_drive_may_have_changed(world):
-    do(world, "insert a blue; run n1 a.change_disc disc.done; kill_worker n1; power a force-reboot; start_worker n1")
+    do(world, "insert a blue; run n1 a.change_disc cdrom.done; kill_worker n1; power a force-reboot; start_worker n1")
     settle(world)
 
-    assert (instance(world).cdroms, guest(world).discs) == (["blue"], ("blue",))
+    assert (instance(world).cdroms, guest(world).cdroms) == (["blue"], ("blue",))
 
 
-def test_missing_disc_stops_a_live_migration_but_no_evacuation(world):
+def test_missing_cdrom_stops_a_live_migration_but_no_evacuation(world):
     do(world, "lose_iso n2 red; migrate a n2")
     settle(world)
     assert "fleet instance cdrom eject" in latest(world, "a.migrate")["error"]
@@ -74,11 +74,11 @@ def test_missing_disc_stops_a_live_migration_but_no_evacuation(world):
     recover(world)
 
     assert (instance(world).node, instance(world).shown_state) == ("n2", "running")
-    assert (instance(world).cdroms, guest(world, "n2").discs) == ((), ())
+    assert (instance(world).cdroms, guest(world, "n2").cdroms) == ((), ())
     assert settle_and_check(world)["a"] == "running on n2"
 
 
-def test_stopped_guest_moves_without_its_missing_disc(world):
+def test_stopped_guest_moves_without_its_missing_cdrom(world):
     do(world, "power a stop; run n1 a.stop; lose_iso n2 red; migrate a n2")
     settle(world)
 

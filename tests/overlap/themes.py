@@ -90,9 +90,9 @@ RESCUES = replace(
     weights={"create_in_pool": 2, "rescue": 25, "lose_pool": 0.5},
     promptness=(0, 0.3, 0.7),
 )
-DISCS = Theme(
+CDROMS = Theme(
     subject={"power": 3, "migrate": 1.5, "fork": 0.5, "power_off": 0.7, "cancel": 1, "disturb": 1, "kill_worker": 1},
-    weights={"insert": 15, "eject": 6, "boot_from_disc": 4, "remove_iso": 3, "lose_iso": 1},
+    weights={"insert": 15, "eject": 6, "boot_from_cdrom": 4, "remove_iso": 3, "lose_iso": 1},
     promptness=(0.3, 0.7),
 )
 NETWORKS = Theme(
@@ -165,7 +165,7 @@ def theme_of(seed: int) -> Theme:
     if seed % 80 == 43:
         return RESCUES
     if seed % 80 == 72:
-        return DISCS
+        return CDROMS
     if seed % 80 == 23:
         return RECREATES
     if seed % 80 == 64:

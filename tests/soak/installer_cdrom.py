@@ -1,10 +1,12 @@
-"""A disc that installs Debian on a blank disk, made from packages alone.
+"""A CD-ROM that installs Debian on a blank disk, made from packages alone.
 
-The installer runs on the screen. It asks for the host's name, and at its end for the removal of the disc. The result is
-like a system installed by hand: no cloud-init, no serial console, no guest agent, and DHCP on the card's present name.
-The disc boots with BIOS and UEFI. It installs GRUB for the firmware that has booted it, with UEFI only in `EFI/debian`.
+The installer runs on the screen. It asks for the host's name, and at its end for the removal of the CD-ROM. The result
+is like a system installed by hand: no cloud-init, no serial console, no guest agent, and DHCP on the card's present
+name.
+The CD-ROM boots with BIOS and UEFI. It installs GRUB for the firmware that has booted it, with UEFI only in
+`EFI/debian`.
 
-`python -m tests.soak.installer_cdrom` makes the disc and prints its path.
+`python -m tests.soak.installer_cdrom` makes the CD-ROM and prints its path.
 """
 
 import lzma
@@ -56,8 +58,8 @@ DPKG_OPTIONS = (
 )
 BOOT_MODULES = "ahci sd_mod sr_mod virtio_pci virtio_blk virtio_net e1000e vmxnet3 isofs loop ext4 crc32c_generic"
 KERNEL_OPTIONS = "quiet no_timer_check"  # the check fails on a busy emulator
-# For the kernel option `boot=disc` of initramfs-tools.
-MOUNT_DISC = """
+# For the kernel option `boot=cdrom` of initramfs-tools.
+MOUNT_CDROM = """
 mountroot() {
     mkdir /run/disc
     echo Looking for the disc.
@@ -115,7 +117,7 @@ printf '%s\\n' {BOOT_MODULES} >"$1/usr/share/initramfs-tools/modules.d/disc"
 install -D "$2/mount-disc" "$1/etc/initramfs-tools/scripts/disc"
 install "$2/install" "$1/install"
 """
-# Runs in the new root, and leaves /tmp/disc.iso.
+# Runs in the new root, and leaves /tmp/cdrom.iso.
 MAKE = f"""
 echo 'root:{ROOT_PASSWORD}' | chpasswd
 sed -i 's/^LOGIN_TIMEOUT.*/LOGIN_TIMEOUT 0/' /etc/login.defs
@@ -142,17 +144,17 @@ xorriso -as mkisofs -quiet -r -V INSTALLER -b bios.img -no-emul-boot -boot-load-
 """
 
 
-def installer_disc() -> Path:
+def installer_cdrom() -> Path:
     """Return the ISO file, from the user's cache or newly made in some minutes."""
     if os.geteuid() != 0:
         cannot_run("a Debian root file system is made by root only; run this test as root")
-    inputs = f"{RELEASE} {PACKAGES} {DPKG_OPTIONS} {MOUNT_DISC} {INSTALL} {PREPARE} {MAKE}"
+    inputs = f"{RELEASE} {PACKAGES} {DPKG_OPTIONS} {MOUNT_CDROM} {INSTALL} {PREPARE} {MAKE}"
     return images.cached("images", inputs, _build) / "installer.iso"
 
 
 def kernel_font() -> dict[bytes, str]:
     """UEFI has no text mode, so the kernel draws its console, with a font of its own."""
-    kernel = installer_disc().with_name("vmlinuz").read_bytes()
+    kernel = installer_cdrom().with_name("vmlinuz").read_bytes()
     return font_in(lzma.LZMADecompressor().decompress(kernel[kernel.index(XZ_MAGIC) :]))
 
 
@@ -161,7 +163,7 @@ def _build(folder: Path) -> None:
     parts = folder / "parts"
     parts.mkdir(parents=True)
     (parts / "install").write_text(INSTALL)
-    (parts / "mount-disc").write_text(MOUNT_DISC)
+    (parts / "mount-disc").write_text(MOUNT_CDROM)
     options = (
         "--variant=minbase",
         f"--include={','.join(PACKAGES)}",
@@ -176,4 +178,4 @@ def _build(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(installer_disc())
+    print(installer_cdrom())

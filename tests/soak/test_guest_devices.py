@@ -220,7 +220,7 @@ def test_guest_can_use_all_its_e1000e_cards(nodes, plain, host_packages, firmwar
         return set(re.findall(rb"eth(\d+) has the address", node.driver.console(UUID, 0, 10**6).content))
 
     wait_until(lambda: len(cards_with_address()) == NETWORKS_MAX, seconds=SECONDS_MAX, what="a lease for each card")
-    assert b"web:~#" in node.driver.console(UUID, 0, 10**6).content  # its name is on the seed, a SATA disc
+    assert b"web:~#" in node.driver.console(UUID, 0, 10**6).content  # its name is on the seed, a SATA CD-ROM
 
 
 def start_agent(node, guest):

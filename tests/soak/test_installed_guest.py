@@ -1,4 +1,7 @@
-"""A system that its user installs from a disc, on RBD. It has no seed and no serial console: all goes by its screen."""
+"""A system that its user installs from a CD-ROM, on RBD.
+
+It has no seed and no serial console: all goes by its screen.
+"""
 
 import contextlib
 from collections.abc import Iterator
@@ -8,7 +11,7 @@ import pytest
 from fleet.client import Client
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
-from tests.soak.installer_cdrom import EJECT_PROMPT, FAILURE, NAME_PROMPT, ROOT_PASSWORD, installer_disc, kernel_font
+from tests.soak.installer_cdrom import EJECT_PROMPT, FAILURE, NAME_PROMPT, ROOT_PASSWORD, installer_cdrom, kernel_font
 from tests.support.guests.screen_text import vga_font
 from tests.support.guests.text_console import WAIT_SECONDS_MAX, TextConsole
 from tests.support.guests.vnc_viewer import viewing
@@ -50,10 +53,10 @@ def lose_host_b(trial: Trial) -> None:
 @pytest.mark.parametrize("firmware", ["bios", "uefi"])
 def test_installed_system_survives_a_restore_and_the_loss_of_its_host(host_packages, hosts_folder, firmware):
     """With UEFI, only the boot entry in the guest's variables finds the system."""
-    disc = installer_disc()
+    cdrom = installer_cdrom()
     font = kernel_font() if firmware == "uefi" else vga_font(host_packages)
     with running_trial(hosts_folder, "--ceph") as trial:
-        trial.fleet(f"image add installer {disc}")
+        trial.fleet(f"image add installer {cdrom}")
         options = f"--cdrom installer --disk 2G --memory 512M --firmware {firmware} --node host-b --pool ceph"
         trial.fleet(f"instance create box {options} {WAIT}")
 
@@ -86,7 +89,7 @@ def test_installed_system_survives_a_restore_and_the_loss_of_its_host(host_packa
 
         lose_host_b(trial)
         with screen_of_box(trial, font) as screen:
-            log_in(screen)  # the disk boots before the disc
+            log_in(screen)  # the disk boots before the CD-ROM
             assert screen.run("cat note") == "newest"
             screen.run("until ip route | grep default; do sleep 1; done")  # its card has kept its name
             assert screen.run("blkid -o value -s LABEL /dev/sr?") == "INSTALLER"

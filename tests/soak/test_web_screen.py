@@ -13,7 +13,7 @@ import pytest
 
 from fleet.trial.embedded_hosts import tiny
 from fleet.trial.embedded_hosts.apt import STEP_SECONDS_MAX, Apt, output
-from tests.provision import GRUB_DISC, MEMTEST_DISC, required
+from tests.provision import GRUB_CDROM, MEMTEST_CDROM, required
 from tests.servers import wait_until
 from tests.support.guests.screen_text import vga_font
 from tests.support.guests.vnc_viewer import viewing
@@ -152,7 +152,7 @@ def test_idle_screen_stays_and_hidden_tab_gets_no_pictures(trial: Trial, page: P
 
 
 def test_memtest_keeps_changing_and_fits_a_phone(trial: Trial, page: Page, font) -> None:
-    trial.fleet(f"image add memtest {required(MEMTEST_DISC).path}")
+    trial.fleet(f"image add memtest {required(MEMTEST_CDROM).path}")
     uuid = trial.fleet("instance create box --cdrom memtest --memory 128M --disk 1G --wait")["uuid"]
     screen = WebScreen(page, uuid, font)
     screen.shows("Memtest86+")
@@ -182,8 +182,8 @@ def test_memtest_keeps_changing_and_fits_a_phone(trial: Trial, page: Page, font)
     screen.shows("Settings")
 
 
-def test_reset_is_back_in_time_for_the_menu_of_a_disc(trial: Trial, page: Page, font) -> None:
-    trial.fleet(f"image add grub {required(GRUB_DISC).path}")
+def test_reset_is_back_in_time_for_the_menu_of_a_cdrom(trial: Trial, page: Page, font) -> None:
+    trial.fleet(f"image add grub {required(GRUB_CDROM).path}")
     uuid = trial.fleet("instance create box --cdrom grub --memory 128M --disk 1G --wait")["uuid"]
     screen = WebScreen(page, uuid, font)
     screen.open_grub_prompt()

@@ -1,4 +1,4 @@
-"""Discs, firmware and tablet of `fleet_instance`."""
+"""CD-ROMs, firmware and tablet of `fleet_instance`."""
 
 import pytest
 from tf.types import Unknown
@@ -10,7 +10,7 @@ from fleet.terraform.problems import Problem
 from fleet.terraform.virtual_hardware import actual, changes
 from tests.provision import OPENTOFU, required
 from tests.support.api.instance_json import shown_instance
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 from tests.terraform.instance_states import INSTANCE, KEY, config, stored
 from tests.terraform.workspace import Workspace, standing_provider
@@ -23,7 +23,7 @@ resource "fleet_image" "installer" {
   source = "installer.iso"
 }
 """
-DISCS = "[fleet_image.installer.name]"
+CDROMS = "[fleet_image.installer.name]"
 BOX = f"""
 resource "fleet_instance" "box" {{
   name      = "box"
@@ -31,7 +31,7 @@ resource "fleet_instance" "box" {{
   memory_mb = 64
   disk_gb   = 2
   firmware  = "uefi"
-  cdroms    = {DISCS}
+  cdroms    = {CDROMS}
 }}
 """
 
@@ -46,14 +46,14 @@ def test_create_sends_only_what_the_configuration_chooses():
 
 
 @pytest.mark.parametrize("cdroms", [None, ["installer", ""], ["installer", None]])
-def test_discs_that_are_left_out_or_respelled_plan_nothing(cdroms):
+def test_cdroms_that_are_left_out_or_respelled_plan_nothing(cdroms):
     prior = stored() | PLAIN | {"cdroms": ["installer"], "drives": True, "tablet": True}
 
     assert INSTANCE.plan_update(prior, config(cdroms=cdroms)).state == prior
 
 
 @pytest.mark.parametrize(("cdroms", "drives"), [(["tools"], True), ([Unknown], Unknown), (Unknown, Unknown)])
-def test_first_disc_is_an_update_that_brings_drives(cdroms, drives):
+def test_first_cdrom_is_an_update_that_brings_drives(cdroms, drives):
     plan = INSTANCE.plan_update(stored() | PLAIN, config(cdroms=cdroms))
 
     assert (plan.replaced_by, plan.state["drives"], plan.state["node"]) == ([], drives, "n1")
@@ -112,7 +112,7 @@ def test_create_that_cannot_work_fails_before_a_replacement_destroys(given, fiel
 
 
 @pytest.mark.parametrize("given", [{"seed": True}, {"image": "debian"}, {"image": Unknown}])
-def test_guest_with_a_disc_and_a_seed_takes_keys(given):
+def test_guest_with_a_cdrom_and_a_seed_takes_keys(given):
     plan = INSTANCE.plan_create(config(cdroms=["tools"], disk_gb=2, ssh_keys=[KEY], **given))
 
     assert plan.state["ssh_keys"] == [KEY]
@@ -126,14 +126,14 @@ def test_check_names_the_argument_and_waits_for_an_unknown_image():
 
 
 @pytest.mark.system
-def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
+def test_cdroms_and_tablet_change_in_place(tmp_path, redis_url):
     required(OPENTOFU)
     updated = {"fleet_instance.box": "update"}
     with preset_plane(tmp_path / "var", NO_CACHE, simulated=[NODE], redis_url=redis_url) as plane:
         access = {"FLEET_URL": plane.url, "FLEET_KEY_FILE": str(plane.state / "admin.key")}
         with Client.from_env(environ=access) as client, standing_provider(access) as variable:
             tofu = Workspace(tmp_path, variable)
-            (tofu.folder / "installer.iso").write_bytes(boot_disc("installer"))
+            (tofu.folder / "installer.iso").write_bytes(boot_cdrom("installer"))
             tofu.write(IMAGE.replace('"installer.iso"', f'"{tofu.folder}/installer.iso"') + BOX)
             tofu.apply()
             box = client.instances.get("box")
@@ -145,7 +145,7 @@ def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
             tofu.succeed("import", "fleet_instance.box", "box")
             tofu.assert_no_change()
 
-            tofu.edit(DISCS, '["", fleet_image.installer.name]\n  tablet = false\n  disk_bus = "sata"')
+            tofu.edit(CDROMS, '["", fleet_image.installer.name]\n  tablet = false\n  disk_bus = "sata"')
             assert tofu.apply() == updated
             box = client.instances.get(box)
             assert (box.cdroms, box.virtual_hardware["tablet"]) == (["", "installer"], False)
@@ -157,7 +157,7 @@ def test_discs_and_tablet_change_in_place(tmp_path, redis_url):
             assert client.instances.get(box).pending_hardware["reset_variables"]
             tofu.assert_no_change()
 
-            tofu.write(BOX.replace(DISCS, "[]"))
+            tofu.write(BOX.replace(CDROMS, "[]"))
             assert "in an apply of its own" in tofu.fail("apply", "-auto-approve").words
             tofu.succeed("apply", "-auto-approve", "-target=fleet_instance.box")
             tofu.apply()

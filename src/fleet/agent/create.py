@@ -57,7 +57,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         with shared_listings():
             _require_unused(attempt, spec)
             attempt.fetch_image(spec)
-            cdroms.fetch(attempt, *spec.discs)
+            cdroms.fetch(attempt, *spec.cdroms)
             restore.install_for_create(attempt, spec, job.definition)
             if is_blank:
                 attempt.call(held_operation.mark_creating, attempt.lease_seconds)

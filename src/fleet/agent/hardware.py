@@ -24,10 +24,10 @@ def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     boot(attempt, equipment, partial(attempt.driver.start, attempt.instance_uuid, attempt.start_progress))
 
 
-def start_from_disc(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+def start_from_cdrom(attempt: OperationAttempt, equipment: Equipment | None) -> None:
     if equipment is not None:
-        cdroms.fetch(attempt, equipment.spec.disc_in(1))
-    boot(attempt, equipment, partial(attempt.driver.start_from_disc, attempt.instance_uuid, attempt.start_progress))
+        cdroms.fetch(attempt, equipment.spec.cdrom_in(1))
+    boot(attempt, equipment, partial(attempt.driver.start_from_cdrom, attempt.instance_uuid, attempt.start_progress))
 
 
 def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Callable[[], None]) -> None:

@@ -52,7 +52,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         if job.running or job.sleeping:
             cdroms.fetch_for_running_guest(attempt, spec)
         else:
-            cdroms.fetch_or_eject(attempt, spec, math.inf)  # no boot waits, so a slow download costs no disc
+            cdroms.fetch_or_eject(attempt, spec, math.inf)  # no boot waits, so a slow download costs no CD-ROM
         buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables or attempt.driver.has_local_variables(spec.uuid, spec.pool):
             variables = attempt.call(migrate.variables)

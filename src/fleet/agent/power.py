@@ -85,7 +85,7 @@ def _start(attempt: OperationAttempt, job: PowerJob) -> None:
             attempt.driver.stop(attempt.instance_uuid, force=True)  # only a new process reads a new seed
         hardware.renew_networks(attempt)
     if PowerParams.of(attempt.leased.params).from_disc:
-        hardware.start_from_disc(attempt, job.equipment)
+        hardware.start_from_cdrom(attempt, job.equipment)
     else:
         hardware.start(attempt, job.equipment)
 

@@ -96,11 +96,11 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     spec = job.definition.require()
     images = Path(settings.blobs_path, IMAGES_FOLDER)
     image_bytes = missing_bytes(images, spec.needed_image) if spec.needed_image else 0
-    disc_bytes = sum(missing_bytes(images, disc) for disc in set(spec.discs) if disc is not None)
-    download_bytes = image_bytes + disc_bytes
+    cdrom_bytes = sum(missing_bytes(images, cdrom) for cdrom in set(spec.cdroms) if cdrom is not None)
+    download_bytes = image_bytes + cdrom_bytes
     unfit = check_space(_space(settings, machine, downloads=download_bytes > 0), job, download_bytes)
     if unfit and image_bytes and not attempt.driver.needs_image(spec):  # asked last, because it calls the pool
-        unfit = check_space(_space(settings, machine, downloads=disc_bytes > 0), job, disc_bytes)
+        unfit = check_space(_space(settings, machine, downloads=cdrom_bytes > 0), job, cdrom_bytes)
     if unfit:
         return unfit
     if unfit := _check_pools(settings, spec):

@@ -121,7 +121,7 @@ class InstanceAnswer(ResponseModel):
     huge_pages_mb: int = source("request.huge_pages_mb", 0, "The size of its huge pages; 0: ordinary memory")
     pending_resize: PendingResize | None = Field(description="If set, the amounts above are the larger of its two")
     image: str
-    cdroms: list[str] = source("request.cdroms", [], 'Its discs by drive, up to the last one; "" is an empty drive')
+    cdroms: list[str] = source("request.cdroms", [], 'Its CD-ROMs by drive, up to the last one; "" is an empty drive')
     virtual_hardware: VirtualHardwareAnswer = Field(description="A change reaches the guest at its next start")
     pending_hardware: dict[str, str | bool] = Field(
         description="The values of `virtual_hardware` that await that start, and `reset_variables`"
@@ -215,7 +215,7 @@ class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=
         [],
         description="Present if a migration breaks the constraints of other instances, "
         "or leaves a device's data behind, or a restore installs the snapshot of another instance, "
-        "or a disc waits for the guest's next start",
+        "or a CD-ROM waits for the guest's next start",
     )
 
 

@@ -16,7 +16,7 @@ from fleet.cli.output import warn
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
-from fleet.cli.virtual_hardware import describe_devices, describe_discs, describe_pending_devices
+from fleet.cli.virtual_hardware import describe_cdroms, describe_devices, describe_pending_devices
 from fleet.client import ApiError
 from fleet.model.labels import selector_text
 from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
@@ -37,7 +37,7 @@ _ONLY_IF_SET: Final = {
     "network_rate_mb",
 }
 _DESCRIPTIONS: Final[Mapping[str, Callable[[Any], str]]] = {
-    "cdroms": describe_discs,
+    "cdroms": describe_cdroms,
     "fixed_addresses": describe_fixed,
     "pending_hardware": describe_pending_devices,
     "virtual_hardware": describe_devices,

@@ -22,7 +22,7 @@ _USUAL: Final = {
     "drives": False,
 }
 _CLOCK_HELP: Final = "The zone of its clock, such as Europe/Berlin; a new Windows guest needs this option"
-_FIRMWARE_HELP: Final = "secure is UEFI with Secure Boot; default: that of the image, or of the first disc"
+_FIRMWARE_HELP: Final = "secure is UEFI with Secure Boot; default: that of the image, or of the first CD-ROM"
 _OS_HELP: Final = "In a create, windows and other default to SATA, e1000e, a tablet and no seed"
 _TABLET_HELP: Final = "A tablet, with which the pointer on its screen follows exactly"
 
@@ -81,5 +81,5 @@ def _in_words(name: str, value: object) -> str:
     return f"{noun} {value}"
 
 
-def describe_discs(cdroms: Sequence[str]) -> str:
+def describe_cdroms(cdroms: Sequence[str]) -> str:
     return ", ".join(f"{name} in drive {drive}" for drive, name in enumerate(cdroms, start=1) if name)

@@ -152,7 +152,7 @@ class Accepted:
 
 class DiskChange(Accepted):
     def needs_restart(self) -> bool:
-        """Say whether the running guest gets an added disk or disc only at its next start. Ask after `wait`."""
+        """Say whether the running guest gets an added disk or CD-ROM only at its next start. Ask after `wait`."""
         return self.operation_id is not None and Operations(self._session).get(self.operation_id).step == "next_start"
 
 
@@ -360,7 +360,7 @@ class Instances:
         return self._act(instance, "start", without_none(boot=boot, new_tpm=new_tpm or None) or None)
 
     def insert_cdrom(self, instance: InstanceReference, image: str, *, drive: int = 1) -> DiskChange:
-        """Put an ISO into a drive, in place of its disc. A guest without drives gets them at its next start."""
+        """Put an ISO into a drive, in place of its CD-ROM. A guest without drives gets them at its next start."""
         answer = self._place(f"{instance_path(instance)}/cdroms/{drive}", {"image": image}, method="PUT")
         return DiskChange(self._session, answer, _name_of(instance), DISK_WAIT_SECONDS)
 

@@ -190,13 +190,13 @@ class Hypervisor(Protocol):
         Both call `progress` while a slow start lasts. A HypervisorError from `progress` aborts the start.
         """
 
-    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
+    def start_from_cdrom(self, uuid: str, progress: Progress = no_progress) -> None:
         """Like `start` for a guest that is off, but this one boot tries drive 1 first. REFUSED if that is empty."""
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
-        """Give a guest that is off the virtual hardware and the discs of `spec`. Any other is left as it is.
+        """Give a guest that is off the virtual hardware and the CD-ROMs of `spec`. Any other is left as it is.
 
-        Return whether it has that hardware. A disc that is missing at a start leaves its drive empty.
+        Return whether it has that hardware. A CD-ROM that is missing at a start leaves its drive empty.
         """
         return True
 
@@ -204,7 +204,7 @@ class Hypervisor(Protocol):
         """Whether the guest has got new UEFI variables for this `DomainSpec.variables_reset`."""
         return False
 
-    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+    def change_cdrom(self, spec: DomainSpec, drive: int) -> bool:
         """Give the drive what `spec` has in it, even if the guest has locked the tray. REFUSED if the guest is saved.
 
         False: the guest runs without drives, and gets them at its next start.

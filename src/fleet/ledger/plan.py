@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from fleet.ledger.records.cdroms import DiscChange
+from fleet.ledger.records.cdroms import CdromChange
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
@@ -248,7 +248,7 @@ class Plan:
     takeover: Takeover | None = None  # likewise
     operation: NewOperation | None = None
     disk_snapshot: DiskSnapshotChange | None = None
-    discs: tuple[DiscChange, ...] = ()
+    cdroms: tuple[CdromChange, ...] = ()
     task: TaskChange | None = None
     decision: DecisionRow | None = None
     events: tuple[Event, ...] = ()

@@ -47,7 +47,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             position = disk_snapshots.change(batch, plan.disk_snapshot)
             if position is not None:
                 required[position] = "snapshot"
-        required |= _change_discs(batch, plan)
+        required |= _change_cdroms(batch, plan)
         if plan.task is not None:
             required[len(batch)] = "task"
             tasks.change(batch, plan.task)
@@ -58,10 +58,10 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
     return required
 
 
-def _change_discs(batch: Batch, plan: Plan) -> dict[int, str]:
-    of_new_instance = plan.instance.disc_holds if plan.instance else ()
-    positions = [cdroms.change(batch, wanted) for wanted in (*of_new_instance, *plan.discs)]
-    return {position: "disc" for position in positions if position is not None}
+def _change_cdroms(batch: Batch, plan: Plan) -> dict[int, str]:
+    of_new_instance = plan.instance.cdrom_holds if plan.instance else ()
+    positions = [cdroms.change(batch, wanted) for wanted in (*of_new_instance, *plan.cdroms)]
+    return {position: "cdrom" for position in positions if position is not None}
 
 
 def _hold_owners(batch: Batch, plans: Sequence[Plan]) -> dict[int, str]:

@@ -41,7 +41,7 @@ class DomainSpec(HasRecord):
     own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
     own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
     had_tpm: bool = False  # a TPM was made for its disk, so only its owner may have another made
-    discs: tuple[Image | None, ...] = ()  # by drive; None, or no entry: the drive is empty
+    cdroms: tuple[Image | None, ...] = ()  # by drive; None, or no entry: the drive is empty
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
     networks: tuple[str, ...] = ()  # empty: the node's first network
@@ -98,14 +98,14 @@ class DomainSpec(HasRecord):
         """The id of a pending reset of its UEFI variables, if any."""
         return self.request.get("variables_reset", "")
 
-    def disc_in(self, drive: int) -> Image | None:
+    def cdrom_in(self, drive: int) -> Image | None:
         """Drives count from 1."""
-        return dict(enumerate(self.discs, start=1)).get(drive)
+        return dict(enumerate(self.cdroms, start=1)).get(drive)
 
-    def with_disc(self, drive: int, disc: Image | None) -> Self:
-        discs = [self.disc_in(number) for number in range(1, DRIVE_COUNT + 1)]
-        discs[drive - 1] = disc
-        return replace(self, discs=tuple(discs))
+    def with_cdrom(self, drive: int, cdrom: Image | None) -> Self:
+        cdroms = [self.cdrom_in(number) for number in range(1, DRIVE_COUNT + 1)]
+        cdroms[drive - 1] = cdrom
+        return replace(self, cdroms=tuple(cdroms))
 
     def require_vcpus(self, limit: int | None) -> None:
         if limit is not None and self.cpus > limit:

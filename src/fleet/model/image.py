@@ -1,4 +1,4 @@
-"""Images: a disk, a kernel with its initramfs, or a disc for a CD-ROM drive."""
+"""Images: a disk, a kernel with its initramfs, or an ISO image for a CD-ROM drive."""
 
 import hashlib
 import re

@@ -55,7 +55,7 @@ class OperationKind(StrEnum):
     REPAIR_DISKS = "repair_disks"  # makes a guest's data disks match the ledger again
     RESCUE = "rescue"  # boots the guest from a temporary disk
     END_RESCUE = "end_rescue"
-    CHANGE_DISC = "change_disc"  # inserts or ejects the disc of a CD-ROM drive
+    CHANGE_DISC = "change_disc"  # inserts or ejects a CD-ROM
     CLEAN = "clean"  # removes what a migration left on a node
 
 

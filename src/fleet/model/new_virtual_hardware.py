@@ -1,10 +1,10 @@
 """The virtual hardware of a new instance. What its request leaves out follows from what the guest boots, and from `os`.
 
-| it boots from           | firmware         | seed           | tablet         | drives                      |
-|-------------------------|------------------|----------------|----------------|-----------------------------|
-| an image                | the image's      | yes            | no             | with `cdroms`               |
-| a snapshot              | the snapshot's   | the snapshot's | the snapshot's | the snapshot's, or `cdroms` |
-| a disc, on a blank disk | the first disc's | no             | yes            | yes                         |
+| it boots from             | firmware           | seed           | tablet         | drives                      |
+|---------------------------|--------------------|----------------|----------------|-----------------------------|
+| an image                  | the image's        | yes            | no             | with `cdroms`               |
+| a snapshot                | the snapshot's     | the snapshot's | the snapshot's | the snapshot's, or `cdroms` |
+| a CD-ROM, on a blank disk | the first CD-ROM's | no             | yes            | yes                         |
 
 | `os`    | disk_bus on amd64 | nic_model | seed     | tablet   | clock    | on a blank disk with UEFI |
 |---------|-------------------|-----------|----------|----------|----------|---------------------------|
@@ -32,7 +32,7 @@ _FIRMWARE_FIELD = "virtual_hardware.firmware"
 
 
 def with_virtual_hardware(
-    request: InstanceRequest, image: Image | None, discs: Sequence[Image | None]
+    request: InstanceRequest, image: Image | None, cdroms: Sequence[Image | None]
 ) -> InstanceRequest:
     """Return the request as it is stored, or raise InvalidRequest. That of a snapshot has passed `as_in_snapshot`."""
     if image is not None and image.format is ImageFormat.ISO:
@@ -42,13 +42,13 @@ def with_virtual_hardware(
     if not values and not request.cdroms:
         return request
     if request.cdroms and not values.setdefault("drives", True):
-        raise invalid("virtual_hardware.drives", "must be true for a guest with a disc")
+        raise invalid("virtual_hardware.drives", "must be true for a guest with a CD-ROM")
     arch = request.arch
     if values.get("drives") and not request.image and not request.snapshot:
-        first_disc = next(filter(None, discs), None)
-        _require_installable(request, first_disc)
-        arch = first_disc.arch if first_disc else arch  # the request keeps it, because the disc will be ejected
-        values = _for_installer(values, first_disc) | values
+        first_cdrom = next(filter(None, cdroms), None)
+        _require_installable(request, first_cdrom)
+        arch = first_cdrom.arch if first_cdrom else arch  # the request keeps it, because the CD-ROM will be ejected
+        values = _for_installer(values, first_cdrom) | values
     guest_arch = image.arch if image else arch
     values = _for_system(values, guest_arch) | values
     if image is not None and not request.snapshot and values.get("firmware") == image.firmware:
@@ -64,19 +64,19 @@ def with_virtual_hardware(
     return request.model_copy(update=changes)
 
 
-def _require_installable(request: InstanceRequest, first_disc: Image | None) -> None:
+def _require_installable(request: InstanceRequest, first_cdrom: Image | None) -> None:
     if not request.disk_gb:
         raise invalid("disk_gb", "is required without an image: it is the size of the blank disk, such as --disk 20G")
-    if first_disc is None:
+    if first_cdrom is None:
         return
-    if request.disk_gb < first_disc.min_disk_gb:
-        raise invalid("disk_gb", f"must be at least {first_disc.min_disk_gb}, the `min_disk_gb` of {first_disc.name}")
-    if request.arch not in {"", first_disc.arch}:
-        raise invalid("arch", f"the ISO {first_disc.name} is for {first_disc.arch}, not for {request.arch}")
+    if request.disk_gb < first_cdrom.min_disk_gb:
+        raise invalid("disk_gb", f"must be at least {first_cdrom.min_disk_gb}, the `min_disk_gb` of {first_cdrom.name}")
+    if request.arch not in {"", first_cdrom.arch}:
+        raise invalid("arch", f"the ISO {first_cdrom.name} is for {first_cdrom.arch}, not for {request.arch}")
 
 
-def _for_installer(given: Mapping[str, Any], first_disc: Image | None) -> dict[str, Any]:
-    firmware = GuestFirmware(first_disc.firmware) if first_disc else None
+def _for_installer(given: Mapping[str, Any], first_cdrom: Image | None) -> dict[str, Any]:
+    firmware = GuestFirmware(first_cdrom.firmware) if first_cdrom else None
     defaults: dict[str, Any] = {"firmware": firmware, "seed": False, "tablet": True}
     if given.get("os") is GuestOs.WINDOWS:  # the installer of Windows 11 asks for Secure Boot and a TPM
         if firmware is not GuestFirmware.BIOS:

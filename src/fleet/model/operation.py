@@ -32,7 +32,7 @@ SCHEDULED = "scheduled"  # a snapshot that no user asked for
 REPLACING_STEP = "replace"  # of a restore: from now on, the guest may have the new disk
 RESTORE_IN_DOUBT: Final = "an earlier attempt may have replaced the disk, so restore it again"
 CHANGING_STEP = "change"  # of an operation on a data disk: from now on, its file may have changed
-NEXT_START = "next_start"  # of a finished add of a disk or a disc: the running guest had no free port, or no drives
+NEXT_START = "next_start"  # of a finished add of a disk or a CD-ROM: the running guest had no free port, or no drives
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
 # A value of `lost_from`: the instance was deleted after its node was removed, so nothing has removed its domain.

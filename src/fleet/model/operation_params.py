@@ -28,7 +28,7 @@ class PowerParams(StoredForm):
     power_cut: str | None = None  # the `CutCause`, once its worker has given up on the guest
     restart: int = 0  # of the start after a crash: its number among the restarts in a row
     stale_memory: bool = False  # it must discard the guest's memory; see `STALE_MEMORY`
-    from_disc: bool = False  # of a start: this one boot tries drive 1 first
+    from_disc: bool = False  # of a start: this one boot tries the CD-ROM in drive 1 first
     new_tpm: bool = False  # of a start: a TPM whose state is missing may be made anew
 
 
@@ -59,7 +59,7 @@ class RescueParams(StoredForm):
 
 
 @dataclass(frozen=True, kw_only=True)
-class DiscParams(StoredForm):
+class CdromParams(StoredForm):
     drive: int  # counts from 1
     image_id: str | None = None  # None: an eject
 

@@ -642,9 +642,9 @@ class PlacementRequest(InstanceRequest):
     def needed_arch(self) -> str:
         return self.arch or (arch_within(self.image) if self.image_needs is None else self.image_needs.arch)
 
-    def with_discs(self, discs: Sequence[Image | None]) -> "PlacementRequest":
-        """A create fails unless its node has room for the discs too."""
-        size_bytes = sum(disc.file.size_bytes for disc in discs if disc is not None)
+    def with_cdroms(self, cdroms: Sequence[Image | None]) -> "PlacementRequest":
+        """A create fails unless its node has room for the CD-ROMs too."""
+        size_bytes = sum(cdrom.file.size_bytes for cdrom in cdroms if cdrom is not None)
         if not size_bytes or (self.image and self.image_needs is None):  # the image must still count as unregistered
             return self
         needs = self.image_needs or ImageNeeds()

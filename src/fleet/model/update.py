@@ -68,7 +68,7 @@ class VirtualHardwareUpdate(StrictModel, json_schema_extra=without_defaults):
         if changes.get("drives") is False and has_blank_disk(stored):
             raise invalid("virtual_hardware.drives", "a guest without an image keeps its drives")
         if changes.get("drives") is False and stored.get("cdroms"):
-            raise invalid("virtual_hardware.drives", "eject its discs first, with `fleet instance cdrom eject`")
+            raise invalid("virtual_hardware.drives", "eject its CD-ROMs first, with `fleet instance cdrom eject`")
         return {**stored.get("virtual_hardware", {}), **changes}
 
 

@@ -56,7 +56,7 @@ class VirtualHardware(StrictModel):
     nic_model: NicModel = Field(default=NicModel.VIRTIO, strict=False, description="The model of its network cards")
     firmware: Annotated[GuestFirmware, Field(strict=False)] | None = Field(
         default=None,
-        description="`secure` is UEFI with Secure Boot. If left out: that of the image, the snapshot or the first disc",
+        description="`secure` is UEFI with Secure Boot. If left out: that of the image, snapshot or first CD-ROM",
     )
     tpm: bool = Field(default=False, description="A TPM 2.0")
     clock: Clock = Field(default=UTC_CLOCK, description="`utc`, or the time zone of its clock, such as `Europe/Berlin`")
@@ -113,26 +113,26 @@ class VirtualHardware(StrictModel):
 DEFAULT_VIRTUAL_HARDWARE: Final = VirtualHardware()
 
 
-def _disc_name(text: str) -> str:
+def _cdrom_name(text: str) -> str:
     if text and not is_label(text):
         advice = "; register a file first, with `fleet image add NAME FILE`" if "/" in text else ""
-        rule = f"it must be {LABEL_SYNTAX}, or empty for no disc"
+        rule = f"it must be {LABEL_SYNTAX}, or empty for no CD-ROM"
         raise ValueError(f"{shown(text)} is not an image's name: {rule}{advice}")
     return text
 
 
-Cdroms = Annotated[list[Annotated[str, AfterValidator(_disc_name)]], Field(max_length=DRIVE_COUNT, fail_fast=True)]
+Cdroms = Annotated[list[Annotated[str, AfterValidator(_cdrom_name)]], Field(max_length=DRIVE_COUNT, fail_fast=True)]
 
 
 def without_empty_end(cdroms: Sequence[str]) -> list[str]:
-    """Return the stored form, in which a guest without a disc has an empty list."""
+    """Return the stored form, in which a guest without a CD-ROM has an empty list."""
     names = list(cdroms)
     while names and not names[-1]:
         names.pop()
     return names
 
 
-def with_disc(cdroms: Sequence[str], drive: int, name: str) -> list[str]:
+def with_cdrom(cdroms: Sequence[str], drive: int, name: str) -> list[str]:
     """Return `cdroms` after a change. Drives count from 1, and an empty name ejects."""
     names = [*cdroms, *[""] * DRIVE_COUNT][:DRIVE_COUNT]
     names[drive - 1] = name
@@ -140,13 +140,13 @@ def with_disc(cdroms: Sequence[str], drive: int, name: str) -> list[str]:
 
 
 def changed_drives(present: Sequence[str], wanted: Sequence[str]) -> dict[int, str]:
-    """Return the wanted name of each drive that has another disc. Drives count from 1."""
+    """Return the wanted name of each drive that has another CD-ROM. Drives count from 1."""
     pairs = zip_longest(present, wanted, fillvalue="")
     return {drive: new for drive, (old, new) in enumerate(pairs, 1) if old != new}
 
 
 def has_blank_disk(request: StoredRequest) -> bool:
-    """Whether the root disk began empty, for a system that is installed from a disc. Nothing can make it again.
+    """Whether the root disk began empty, for a system that is installed from a CD-ROM. Nothing can make it again.
 
     Such a guest keeps its drives, and passes them on to its forks and snapshots, so this never becomes false.
     """

@@ -120,19 +120,19 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "old disk kept after an evacuation": (
         "The disk from before the evacuation was kept[ at {path}], and fleet will not delete it"
     ),
-    # Discs
+    # CD-ROMs
     "disc change requested": either(
         "image",
-        "The disc {image} is to go into the drive[ {drive}]",
-        "The disc in the drive[ {drive}] is to be ejected",
+        "The CD-ROM {image} is to go into the drive[ {drive}]",
+        "The CD-ROM in the drive[ {drive}] is to be ejected",
     ),
-    "disc inserted": "The disc[ {image}] was inserted into the drive[ {drive}]",
+    "disc inserted": "The CD-ROM[ {image}] was inserted into the drive[ {drive}]",
     "disc inserted for the next start": (
-        "At its next start, the guest gets drives, with the disc[ {image}][ in the drive {drive}]"
+        "At its next start, the guest gets drives, with the CD-ROM[ {image}][ in the drive {drive}]"
     ),
-    "disc ejected": "The disc[ in the drive {drive}] was ejected",
+    "disc ejected": "The CD-ROM[ in the drive {drive}] was ejected",
     "disc is missing, so its drive is empty": (
-        "The node could not get the disc[ {image}], so the drive[ {drive}] is empty[: {error}]"
+        "The node could not get the CD-ROM[ {image}], so the drive[ {drive}] is empty[: {error}]"
     ),
     # Size
     "instance resize requested": either(

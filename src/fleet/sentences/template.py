@@ -32,7 +32,7 @@ _OPERATIONS: Final = {
     "resize_disk": "resize of a disk",
     "remove_disk": "removal of a disk",
     "move_disk": "move of a disk",
-    "change_disc": "change of a disc",
+    "change_disc": "change of a CD-ROM",
     "repair_disks": "repair of the disks",
     "revive": "revival",
     "end_rescue": "end of the rescue",

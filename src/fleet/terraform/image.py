@@ -16,7 +16,7 @@ from fleet.terraform.problems import Problem, exists_already, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
 
 DIGEST_OF: Final = {"source": "sha256", "initrd": "initrd_sha256"}
-EJECT_FIRST: Final = "An apply destroys before it updates. Take the disc out of cdroms in an apply of its own."
+EJECT_FIRST: Final = "An apply destroys before it updates. Take the CD-ROM out of cdroms in an apply of its own."
 NO_COPY: Final = "the service has no copy of the image, because its disk is full or the download is slow"
 
 

@@ -137,7 +137,7 @@ class InstanceResource(FleetResource):
             present = data_disks.disks_of(prior["data_disks"])
             return data_disks.wanted_disks(config["data_disks"], present) != present
         if argument.name == "arch" and config["arch"] is None and virtual_hardware.has_blank_disk(prior):
-            return False  # an import has read it, and it came from the first disc
+            return False  # an import has read it, and it came from the first CD-ROM
         is_changed = super().is_changed(argument, prior, config)
         if is_changed and argument.name == "firmware" and not prior["firmware"]:
             return not self._boots_with(prior, config["firmware"])
@@ -326,10 +326,10 @@ class InstanceResource(FleetResource):
         return instance
 
     def _change_devices(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
-        """The discs go first, because only empty drives can be taken away."""
+        """The CD-ROMs go first, because only empty drives can be taken away."""
         instances = self.connection.client.instances
         if planned["cdroms"] != current["cdroms"]:
-            wanted = virtual_hardware.discs_of(planned["cdroms"])
+            wanted = virtual_hardware.cdroms_of(planned["cdroms"])
             for drive, name in changed_drives(instance.cdroms, wanted).items():
                 accepted: Accepted
                 if name:

@@ -234,7 +234,7 @@ def _field_value(name: str, value: Any) -> Any:
     if name == "pin":
         return value or None
     if name == "cdroms":
-        return [disc or "" for disc in value or ()]
+        return [cdrom or "" for cdrom in value or ()]
     if name == "data_disks":  # with the default of `snapshot`, or the source of the create would fill in another
         return [data_disks.request_of(disk) for disk in data_disks.wanted_disks(value, {}).values()]
     if name not in JSON_ARGUMENTS:

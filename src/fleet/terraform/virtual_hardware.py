@@ -1,6 +1,6 @@
 """`cdroms` of `fleet_instance`, and the fields of its `virtual_hardware`, each of which is an argument of its own.
 
-fleet chooses what a configuration leaves out. So a tablet or a disc that was added by hand plans no change.
+fleet chooses what a configuration leaves out. So a tablet or a CD-ROM that was added by hand plans no change.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,26 +16,26 @@ from fleet.terraform.problems import Problem, program
 from fleet.terraform.resource import Plan
 
 
-def discs_of(cdroms: Sequence[str | None]) -> list[str]:
-    """A null is an empty drive. Dropping it would move the next disc."""
+def cdroms_of(cdroms: Sequence[str | None]) -> list[str]:
+    """A null is an empty drive. Dropping it would move the next CD-ROM."""
     return without_empty_end([name or "" for name in cdroms])
 
 
 CDROMS: Final = Argument(
-    "cdroms", TEXTS, Change.IN_PLACE, "ISO images by drive; without this argument, the discs stay", Unknown, discs_of
+    "cdroms", TEXTS, Change.IN_PLACE, "ISO images by drive; without this argument, the CD-ROMs stay", Unknown, cdroms_of
 )
 FIELDS: Final = (
     Argument("os", TEXT, Change.IN_PLACE, "linux, windows or other; it gives a new guest its defaults", Unknown),
     Argument("disk_bus", TEXT, Change.IN_PLACE, "virtio or sata; a change applies at the next start", Unknown),
     Argument("nic_model", TEXT, Change.IN_PLACE, "virtio, e1000e or vmxnet3", Unknown),
-    Argument("firmware", TEXT, Change.IN_PLACE, "bios, uefi or secure; default: that of its image or disc", Unknown),
+    Argument("firmware", TEXT, Change.IN_PLACE, "bios, uefi or secure; default: that of its image or CD-ROM", Unknown),
     Argument("tpm", BOOLEAN, Change.IN_PLACE, "A TPM 2.0; it needs UEFI", Unknown),
     Argument("clock", TEXT, Change.IN_PLACE, "utc or a time zone; Windows needs it", Unknown, checked_clock),
     Argument("serial", TEXT, Change.IN_PLACE, "The serial number in its SMBIOS", Unknown),
     # A replacement would delete a system that was installed by hand.
     Argument("seed", BOOLEAN, Change.REFUSED, "A cloud-init seed; default: for Linux from an image", Unknown),
     Argument("tablet", BOOLEAN, Change.IN_PLACE, "An exact pointer; a change applies at the next start", Unknown),
-    Argument("drives", BOOLEAN, Change.IN_PLACE, "Two CD-ROM drives; a disc implies them", Unknown),
+    Argument("drives", BOOLEAN, Change.IN_PLACE, "Two CD-ROM drives; a CD-ROM implies them", Unknown),
 )
 RESET_VARIABLES: Final = Argument(
     "reset_variables", BOOLEAN, Change.IGNORED, "Lets a change of firmware to secure replace its UEFI variables", False
@@ -47,13 +47,13 @@ _ROOT_SOURCES: Final = ("image", "snapshot")
 def check(config: Mapping[str, Any]) -> None:
     if config.get("clock") == "":
         raise invalid("clock", "must be utc or a time zone")
-    if config.get("drives") is False and _has_disc(config.get("cdroms")):
-        raise invalid("drives", "cannot be false while cdroms names a disc")
+    if config.get("drives") is False and _has_cdrom(config.get("cdroms")):
+        raise invalid("drives", "cannot be false while cdroms names a CD-ROM")
 
 
 def check_create(config: Mapping[str, Any]) -> None:
     """The API refuses these too, but a replacement has destroyed the old instance by then."""
-    has_drives = config["drives"] is True or _has_disc(config["cdroms"])
+    has_drives = config["drives"] is True or _has_cdrom(config["cdroms"])
     begins_blank = has_drives and not any(config[name] for name in _ROOT_SOURCES)
     if begins_blank and config["disk_gb"] is None:
         raise invalid("disk_gb", "is required without an image: it is the size of the blank disk")
@@ -75,7 +75,7 @@ def require_replaceable(prior: State, plan: Plan) -> None:
     if has_blank_disk(prior) and not has_new_source:
         raise Problem(
             f"replacing instance {prior['name']} for its new {', '.join(plan.replaced_by)} would delete its system",
-            "That was installed from a disc, and no image can rebuild it.",
+            "That was installed from a CD-ROM, and no image can rebuild it.",
             f"Take the change back, or have the instance replaced: {program()} taint ADDRESS",
         )
 
@@ -96,7 +96,7 @@ def plan_drives(prior: State, config: State, planned: State) -> None:
         return
     if not is_known(planned["cdroms"]):
         planned["drives"] = Unknown
-    elif _has_disc(planned["cdroms"]):
+    elif _has_cdrom(planned["cdroms"]):
         planned["drives"] = True
 
 
@@ -126,5 +126,5 @@ def actual(instance: Mapping[str, Any]) -> State:
     return values | {"firmware": hardware["firmware"] or "", "cdroms": instance["cdroms"]}
 
 
-def _has_disc(cdroms: Any) -> bool:
+def _has_cdrom(cdroms: Any) -> bool:
     return isinstance(cdroms, list) and any(is_known(name) and name for name in cdroms)

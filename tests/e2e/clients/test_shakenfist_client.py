@@ -12,7 +12,7 @@ import yaml
 from tests.servers import free_port, wait_until
 from tests.support.api.scripted_api import dead_host
 from tests.support.api.served import As, Ended
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.programs import outside_tools
 from tests.support.programs.forking_plane import ForkingPlane
 
@@ -155,7 +155,7 @@ def test_life_of_a_tenants_instance(sf, admin, tmp_path):
 
 
 def test_cdroms(sf, admin, tmp_path):
-    (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
+    (tmp_path / "installer.iso").write_bytes(boot_cdrom("installer"))
     admin.post("/images", {"name": "installer", "path": str(tmp_path / "installer.iso")}).raise_for_status()
 
     typed = sf("--json instance create box 1 128 -d 8 -D type=cdrom,base=installer --uefi --configdrive none").json

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.servers import free_port
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.programs.forking_plane import ForkingPlane
 
 pytestmark = pytest.mark.system
@@ -16,13 +16,13 @@ NODE = {"name": "a", "cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500}
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
     """What the fixture `fleet` needs, of a cluster that has a worker."""
-    with ForkingPlane(port=free_port(), state=tmp_path_factory.mktemp("discs"), simulated=[NODE]) as plane:
+    with ForkingPlane(port=free_port(), state=tmp_path_factory.mktemp("cdroms"), simulated=[NODE]) as plane:
         yield SimpleNamespace(url=plane.url, key_file=plane.state / "admin.key")
 
 
-def test_guest_gets_a_disc_boots_from_it_and_gives_it_up(fleet, tmp_path):
+def test_guest_gets_a_cdrom_boots_from_it_and_gives_it_up(fleet, tmp_path):
     file = tmp_path / "tools.iso"
-    file.write_bytes(boot_disc("tools"))
+    file.write_bytes(boot_cdrom("tools"))
     fleet("image", "add", "tools", str(file))
     fleet("instance", "create", "box", "--cpus", "1", "--memory", "64M", "--disk", "1G", "--wait")
 

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.client import Client
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.programs.browser import open_page
 from tests.support.programs.preset_plane import NO_CACHE, preset_plane
 
@@ -38,7 +38,7 @@ def confirm(page, button, outcome, drive_buttons):
     page.sees(outcome)
     page.activate("Close")
     offered = "$$('main button:not([aria-disabled])').map((button) => button.innerText)"
-    page.wait_for(f"!$('dialog') && {offered}.filter((text) => /disc|Eject/.test(text)).join() === '{drive_buttons}'")
+    page.wait_for(f"!$('dialog') && {offered}.filter((text) => /CD-ROM|Eject/.test(text)).join() === '{drive_buttons}'")
     page.run("$('main').focus()")
 
 
@@ -59,13 +59,13 @@ def test_change_to_secure_boot_asks_for_new_variables(page, client):
 
 
 def test_installation_from_an_iso(page, client, tmp_path):
-    (tmp_path / "installer.iso").write_bytes(boot_disc("installer"))
+    (tmp_path / "installer.iso").write_bytes(boot_cdrom("installer"))
     client.images.add("installer", str(tmp_path / "installer.iso"))
     page.visit("images/installer")
 
     page.activate("Create instance")
     page.fill("Name", "box")
-    page.activate("Discs and devices")
+    page.activate("CD-ROMs and devices")
     page.choose("Firmware", "uefi")
     page.choose("Network card", "vmxnet3")
     page.fill("Serial number", "<b>42")
@@ -84,15 +84,15 @@ def test_installation_from_an_iso(page, client, tmp_path):
 
     client.instances.stop(box).wait()
     page.open_tab("Disks")
-    page.sees("Start from disc")
-    page.activate("Start from disc")
-    confirm(page, "Start", "The guest has started", "Change disc,Eject,Insert disc")
+    page.sees("Start from CD-ROM")
+    page.activate("Start from CD-ROM")
+    confirm(page, "Start", "The guest has started", "Change CD-ROM,Eject,Insert CD-ROM")
 
-    page.activate("Insert disc")
-    page.choose("Disc", "installer")
-    confirm(page, "Insert", "The drive was changed", "Change disc,Eject,Change disc,Eject")
+    page.activate("Insert CD-ROM")
+    page.choose("CD-ROM", "installer")
+    confirm(page, "Insert", "The drive was changed", "Change CD-ROM,Eject,Change CD-ROM,Eject")
     page.activate("Eject")
-    confirm(page, "Eject", "The drive was changed", "Insert disc,Change disc,Eject")
+    confirm(page, "Eject", "The drive was changed", "Insert CD-ROM,Change CD-ROM,Eject")
     assert client.instances.get(box).cdroms == ["", "installer"]
 
     page.open_tab("Details")

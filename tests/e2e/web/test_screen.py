@@ -11,7 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.model.keyboard import TYPING_SECONDS_MAX
 from tests.e2e.web.steps import in_module
 from tests.hypervisor.conftest import host_packages, hosts_folder
-from tests.provision import GRUB_DISC, NOVNC, required
+from tests.provision import GRUB_CDROM, NOVNC, required
 from tests.support.api.served import As, Names, Served
 from tests.support.guests.screen_text import vga_font
 from tests.support.ledger import fleet_setup
@@ -68,9 +68,9 @@ FIRST_TRY = """((problem) => {
 
 @pytest.mark.timeout(600)
 def test_grub_is_read_and_typed_on_while_it_migrates(host_packages: Path, hosts_folder: Path, tmp_path: Path) -> None:
-    disc = required(GRUB_DISC).path
+    cdrom = required(GRUB_CDROM).path
     with running_trial(hosts_folder) as trial, signed_in(trial, tmp_path, width=1280) as page:
-        trial.fleet(f"image add grub {disc}")
+        trial.fleet(f"image add grub {cdrom}")
         created = trial.fleet("instance create box --cdrom grub --memory 128M --disk 1G --wait")
         screen = WebScreen(page, created["uuid"], vga_font(host_packages))
         assert screen.frame.run("origin") == "null"  # so the page's storage is closed to it

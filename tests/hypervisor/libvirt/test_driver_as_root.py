@@ -24,7 +24,7 @@ from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driv
 from tests.hypervisor.system_libvirt import system_libvirt
 from tests.provision import DNSMASQ, IPTABLES, required
 from tests.servers import wait_until
-from tests.support.guests.cdroms import boot_disc, put_image
+from tests.support.guests.cdroms import boot_cdrom, put_image
 
 pytestmark = pytest.mark.system
 
@@ -81,23 +81,23 @@ def test_guest_that_keeps_its_vcpus_has_a_quota_until_it_grows_or_stops(host_pac
         assert (allowed_cpus(), driver.sizes(UUID).current.cpus) == (None, 2)
 
 
-def test_no_qemu_gets_to_own_a_disc(host_packages, hosts_folder):
+def test_no_qemu_gets_to_own_a_cdrom(host_packages, hosts_folder):
     load_binding(host_packages)
     folder = hosts_folder / "node"
     with system_libvirt(host_packages, hosts_folder) as (_, uri):
         driver = open_driver(uri, folder)
-        discs = [put_image(name, boot_disc(name), folder) for name in ("first", "second")]
-        spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=32, disk_gb=1, discs=(discs[0],))
+        cdroms = [put_image(name, boot_cdrom(name), folder) for name in ("first", "second")]
+        spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=32, disk_gb=1, cdroms=(cdroms[0],))
         spec = replace(spec, request={"virtual_hardware": {"drives": True}})
 
         driver.create(spec)
-        driver.change_disc(spec.with_disc(1, discs[1]), 1)
+        driver.change_cdrom(spec.with_cdrom(1, cdroms[1]), 1)
         driver.save(UUID, no_progress, never)
         driver.start(UUID)
 
-        assert [driver.images.disk_path(disc).stat().st_uid for disc in discs] == [0, 0]
+        assert [driver.images.disk_path(cdrom).stat().st_uid for cdrom in cdroms] == [0, 0]
         driver.stop(UUID, force=True)
-        driver.start_from_disc(UUID)
+        driver.start_from_cdrom(UUID)
         wait_until(
             lambda: b"[second]" in driver.console(UUID, 0, 100_000).content, seconds=BOOT_SECONDS_MAX, what="the boot"
         )

@@ -25,7 +25,7 @@ def guest(db, **fields):
 
 def holding(made, image):
     hold = cdroms.Hold(instance_uuid=made.uuid, drive=2, image_id=image.id, operation_uuid=made.operation_id)
-    return Plan(discs=(hold,))
+    return Plan(cdroms=(hold,))
 
 
 def test_iso_is_stored_with_its_format(db):
@@ -60,24 +60,24 @@ def test_hold_of_an_insert_ends_with_its_operation(db):
     set_state(ctx, made, "running")
 
     assert images.remove(db, "installer") == added
-    assert apply(db, [holding(made, added)]) == [Outdated("disc")]
+    assert apply(db, [holding(made, added)]) == [Outdated("cdrom")]
 
 
-def test_change_of_a_drive_frees_the_disc_before(db):
+def test_change_of_a_drive_frees_the_cdrom_before(db):
     add_iso(db)
     second = add_iso(db, "second")
     _, made = guest(db, cdroms=["installer"])
 
     for image_id, names, freed in ((second.id, ["second"], "installer"), (None, [], "second")):
         loaded = cdroms.Loaded(instance_uuid=made.uuid, drive=1, image_id=image_id)
-        apply(db, [Plan(changes=(InstanceChange(uuid=made.uuid, cdroms=names),), discs=(loaded,))])
+        apply(db, [Plan(changes=(InstanceChange(uuid=made.uuid, cdroms=names),), cdroms=(loaded,))])
 
         assert list(instances.get(db, made.uuid).cdroms) == names
         assert images.remove(db, freed)
     assert instances.get(db, made.uuid).virtual_hardware.tablet
 
 
-def test_disc_that_an_earlier_api_has_removed_keeps_its_file(db):
+def test_cdrom_that_an_earlier_api_has_removed_keeps_its_file(db):
     added = add_iso(db)
     guest(db, cdroms=["installer"])
 
@@ -109,4 +109,4 @@ def test_use_waits_for_an_uncommitted_removal_and_is_refused(maria, mariadb_ledg
         use = Other(mariadb_ledger_url, partial(apply, plans=[holding(made, added)]))
         use.stands(maria)
 
-    assert use.result() == [Outdated("disc")]
+    assert use.result() == [Outdated("cdrom")]

@@ -107,7 +107,7 @@ from tests.support.ledger import fleet_setup, network_setup
 from tests.support.ledger.fleet_setup import ask, execute
 from tests.support.rigs.attempts import finish_operations, settle, worker_of
 from tests.support.rigs.chains import flip_a_bit
-from tests.support.services.cdrom_setup import record_disc_events
+from tests.support.services.cdrom_setup import record_cdrom_events
 from tests.support.services.placement_setup import ROOM, context, create, created, node, overtaken
 from tests.support.services.rescue_setup import record_rescue_events
 from tests.support.services.takeover_setup import Site as AdoptedGuest
@@ -767,7 +767,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: blocked(db),
         lambda: disk_moved(db, ctx, tmp_path),
         lambda: record_rescue_events(db, ctx, tmp_path),
-        lambda: record_disc_events(db, ctx, tmp_path),
+        lambda: record_cdrom_events(db, ctx, tmp_path),
         lambda: unrelieved(db, ctx),
         lambda: left_over(db, tmp_path),
         lambda: variables_renewed(db, ctx, tmp_path),

@@ -1,9 +1,9 @@
-"""Discs in the drives of guests."""
+"""CD-ROMs in the drives of guests."""
 
 from fleet.ledger.records import images
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
-from fleet.services.operations.changes.change_cdrom import change_disc
+from fleet.services.operations.changes.change_cdrom import change_cdrom
 from fleet.services.operations.power.power import change_power
 from tests.overlap import choices
 from tests.overlap.choices import one_of
@@ -19,17 +19,17 @@ def insert(world, name, iso, drive="1"):
         file = ImageFile("0" * 64, 1)
         new = Image(id=world.ctx.new_uuid(), name=iso, format=ImageFormat.ISO, arch="x86_64", min_disk_gb=0, file=file)
         images.add(world.db, new)
-    change_disc(world.ctx, instance_named(world, name).uuid, None, int(drive), iso)
+    change_cdrom(world.ctx, instance_named(world, name).uuid, None, int(drive), iso)
 
 
 @step(0, choices.guests, DRIVES)
 def eject(world, name, drive="1"):
-    change_disc(world.ctx, instance_named(world, name).uuid, None, int(drive), None)
+    change_cdrom(world.ctx, instance_named(world, name).uuid, None, int(drive), None)
 
 
 @step(0, choices.stopped_guests)
-def boot_from_disc(world, name):
-    change_power(world.ctx, instance_named(world, name).uuid, None, OperationKind.START, from_disc=True)
+def boot_from_cdrom(world, name):
+    change_power(world.ctx, instance_named(world, name).uuid, None, OperationKind.START, from_cdrom=True)
 
 
 @step(0, ISOS)

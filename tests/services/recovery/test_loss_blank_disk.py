@@ -1,4 +1,4 @@
-"""A disk that was installed from a disc: nothing replaces it, and its guest stays the same machine."""
+"""A disk that was installed from a CD-ROM: nothing replaces it, and its guest stays the same machine."""
 
 from dataclasses import replace
 
@@ -80,7 +80,7 @@ def test_evacuation_restores_it_but_never_rebuilds_it(site, specs):
     taken(site, uuid)
 
     (move,) = site.run(site.evacuate(rebuild=True)).moves
-    assert "installed from a disc" in move.why
+    assert "installed from a CD-ROM" in move.why
     assert ledger_state(site, uuid) == ("lost", "n1", 1)
 
     site.run(site.evacuate(restore=True))
@@ -171,9 +171,9 @@ def test_fork_copy_and_recreated_guest_get_its_hardware(site, specs, installer):
     site.work()
 
     by_uuid = {spec.uuid: spec for spec in specs}
-    for made, discs in ((fork, (installer,)), (copy, ()), (again, ())):
+    for made, cdroms in ((fork, (installer,)), (copy, ()), (again, ())):
         spec = by_uuid[made.uuid]
-        assert (spec.virtual_hardware.stored(), spec.firmware, spec.discs) == (HARDWARE, Firmware.UEFI, discs)
+        assert (spec.virtual_hardware.stored(), spec.firmware, spec.cdroms) == (HARDWARE, Firmware.UEFI, cdroms)
         assert spec.request["arch"] == "amd64"
 
 
@@ -182,7 +182,7 @@ def rebuilt(site):
     return [(row["result"], row["note"]) for row in ledger_rebuild.rebuild(site.context, audit, "test", dry_run=False)]
 
 
-def test_rebuilt_ledger_has_its_hardware_and_finds_its_discs(site, installer):
+def test_rebuilt_ledger_has_its_hardware_and_finds_its_cdroms(site, installer):
     (original,) = site.fill(1, **BOX)
     (domain,) = site.driver("n1").domains()
     uuid = site.context.new_uuid()
@@ -198,7 +198,7 @@ def test_rebuilt_ledger_has_its_hardware_and_finds_its_discs(site, installer):
         images.remove(site.db, "b")
 
 
-def test_restored_ledger_takes_the_discs_of_a_newer_domain(site):
+def test_restored_ledger_takes_the_cdroms_of_a_newer_domain(site):
     (uuid,) = site.fill(1, **BOX)
     newer = add_iso(site.db, "newer")
     record = record_of(site.instance(uuid))

@@ -1,4 +1,4 @@
-"""Bootable discs of a few sectors, and a disk to match. Each prints its text to the serial port, and then idles."""
+"""Bootable CD-ROMs of a few sectors, and a disk to match. Each prints its text to the serial port, and then idles."""
 
 import hashlib
 import io
@@ -35,7 +35,7 @@ def boot_disk(text: str) -> bytes:
     return _sector(_BEGIN + _PRINT_AND_IDLE, text).ljust(2**20, b"\0")
 
 
-def boot_disc(text: str, command: bytes = b"") -> bytes:
+def boot_cdrom(text: str, command: bytes = b"") -> bytes:
     """Return an ISO. Its guest first sends the SCSI command to drive 1."""
     program = bytearray(_sector(_BEGIN + (_WRITE_REGISTERS if command else b"") + _PRINT_AND_IDLE, text))
     program = program.ljust(SECTOR_BYTES, b"\0")

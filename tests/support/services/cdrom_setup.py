@@ -1,11 +1,11 @@
-"""The events of a guest's discs."""
+"""The events of a guest's CD-ROMs."""
 
 from unittest.mock import patch
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.model.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
-from fleet.services.operations.changes.change_cdrom import change_disc
+from fleet.services.operations.changes.change_cdrom import change_cdrom
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
 from tests.support.ledger import fleet_setup
@@ -18,7 +18,7 @@ def without_downloads():
     return patch.object(SimulatedHypervisor, "fetch_image", side_effect=refused("it is not there any more"))
 
 
-def record_disc_events(db, ctx, folder):
+def record_cdrom_events(db, ctx, folder):
     worker = worker_of(ctx, lambda _node: SimulatedHypervisor(folder / "with-drives.json"))
     fleet_setup.register(db, "with-drives", backend="simulated")
     fleet_setup.publish(db, "with-drives", cpus=8, cpu_max_per_instance=8, disk_gb=10)
@@ -26,10 +26,10 @@ def record_disc_events(db, ctx, folder):
     iso = add_iso(db, "drivers").name
     uuid = placement_setup.created(ctx, placement={"node": "with-drives"}, disk_gb=1).uuid
     finish_operations(db, worker, uuid)
-    change_disc(ctx, uuid, None, 1, iso)
+    change_cdrom(ctx, uuid, None, 1, iso)
     change_power(ctx, uuid, None, OperationKind.STOP)
-    change_disc(ctx, uuid, None, 2, iso)
-    change_disc(ctx, uuid, None, 2, None)
+    change_cdrom(ctx, uuid, None, 2, iso)
+    change_cdrom(ctx, uuid, None, 2, None)
     finish_operations(db, worker, uuid)
     change_power(ctx, uuid, None, OperationKind.START)
     with without_downloads():

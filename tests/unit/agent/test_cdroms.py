@@ -1,4 +1,4 @@
-"""What a worker does about a disc that is slow to come, or does not come."""
+"""What a worker does about a CD-ROM that is slow to come, or does not come."""
 
 from itertools import count
 from unittest.mock import Mock
@@ -12,8 +12,8 @@ from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.operation import MigrationStep
 from fleet.services.operations.boot import missing_cdroms
 
-DISC = Image(id="i", name="live", format=ImageFormat.ISO, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))
-SPEC = DomainSpec(uuid="u", name="box", cpus=1, memory_mb=16, disk_gb=1, discs=(DISC,))
+CDROM = Image(id="i", name="live", format=ImageFormat.ISO, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))
+SPEC = DomainSpec(uuid="u", name="box", cpus=1, memory_mb=16, disk_gb=1, cdroms=(CDROM,))
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def has_ejected(attempt):
 
 
 def test_boot_does_not_wait_for_a_slow_download(attempt):
-    assert cdroms.fetch_or_eject(attempt, SPEC).disc_in(1) is None
+    assert cdroms.fetch_or_eject(attempt, SPEC).cdrom_in(1) is None
     assert has_ejected(attempt)
 
 
@@ -57,10 +57,10 @@ def test_move_of_a_stopped_guest_waits_for_a_slow_download(attempt, job):
     assert not has_ejected(attempt)
 
 
-def test_returned_guest_is_defined_anew_without_its_missing_disc(attempt, job):
+def test_returned_guest_is_defined_anew_without_its_missing_cdrom(attempt, job):
     attempt.domain.return_value = None
     attempt.driver.fetch_image.side_effect = refused("it is not there any more")
 
     stale_target.redefine(attempt, job)
 
-    assert attempt.driver.create.call_args.args[0].disc_in(1) is None
+    assert attempt.driver.create.call_args.args[0].cdrom_in(1) is None

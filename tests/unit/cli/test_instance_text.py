@@ -53,7 +53,7 @@ def test_create_that_reaches_a_simulated_node_later_warns(first_node, warns, cap
     assert ("no real guest" in capsys.readouterr().err) is warns
 
 
-def test_create_from_a_disc_points_to_the_screen_without_waiting(monkeypatch, capsys):
+def test_create_from_a_cdrom_points_to_the_screen_without_waiting(monkeypatch, capsys):
     created = {"uuid": "u", "operation_id": "o", "node": "n1", "state": "creating"}
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: created)

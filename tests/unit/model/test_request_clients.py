@@ -101,7 +101,7 @@ def test_every_client_has_every_field():
 
 
 def test_every_client_has_every_value_of_the_virtual_hardware():
-    wanted = VirtualHardware.model_fields.keys() - {"drives"}  # a disc brings them
+    wanted = VirtualHardware.model_fields.keys() - {"drives"}  # a CD-ROM brings them
     in_web_console = re.findall(r"(?:^  |virtual_hardware\.)(\w+)", WEB_HARDWARE.read_text(), re.MULTILINE)
 
     assert wanted <= command_line()

@@ -12,7 +12,7 @@ from fleet.api.routing import make_router
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.model.virtual_hardware import DRIVE_COUNT
-from fleet.services.operations.changes.change_cdrom import change_disc
+from fleet.services.operations.changes.change_cdrom import change_cdrom
 
 router = make_router("instances", "/instances")
 
@@ -25,14 +25,14 @@ class InsertBody(StrictModel):
 
 @router.put("/{uuid}/cdroms/{drive}", operation_id="instance_cdrom_insert", **OPERATION)
 def insert(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DrivePath, body: InsertBody) -> Response:
-    """Put an ISO into a drive, in place of its disc. A sleeping guest wakes for this.
+    """Put an ISO into a drive, in place of its CD-ROM. A sleeping guest wakes for this.
 
     A running guest without drives gets them at its next start. The operation then ends with the step `next_start`.
     """
-    return accepted_response(change_disc(ctx, uuid, caller.scope, drive, body.image, by=caller.by))
+    return accepted_response(change_cdrom(ctx, uuid, caller.scope, drive, body.image, by=caller.by))
 
 
 @router.delete("/{uuid}/cdroms/{drive}", operation_id="instance_cdrom_eject", **OPERATION)
 def eject(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DrivePath) -> Response:
     """Empty a drive, even if the guest has locked its tray. A sleeping guest wakes for this."""
-    return accepted_response(change_disc(ctx, uuid, caller.scope, drive, None, by=caller.by))
+    return accepted_response(change_cdrom(ctx, uuid, caller.scope, drive, None, by=caller.by))

@@ -288,10 +288,10 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBod
 
     The body is optional.
     """
-    from_disc = body.boot == "cdrom"
+    from_cdrom = body.boot == "cdrom"
     return accepted_response(
         change_power(
-            ctx, uuid, caller.scope, OperationKind.START, from_disc=from_disc, new_tpm=body.new_tpm, by=caller.by
+            ctx, uuid, caller.scope, OperationKind.START, from_cdrom=from_cdrom, new_tpm=body.new_tpm, by=caller.by
         )
     )
 

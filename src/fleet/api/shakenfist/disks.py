@@ -1,8 +1,8 @@
-"""Shaken Fist's one list of disks, as fleet's root disk, data disks and discs.
+"""Shaken Fist's one list of disks, as fleet's root disk, data disks and CD-ROMs.
 
 | an entry | becomes |
 |---|---|
-| has `type: cdrom`, or an ISO as its base, whatever its type and size | the disc in the next drive |
+| has `type: cdrom`, or an ISO as its base, whatever its type and size | the CD-ROM in the next drive |
 | the first of the others | the root disk |
 | any further one | a blank data disk |
 """
@@ -81,10 +81,10 @@ def require_possible(disks: Sequence[Disk], cdroms: Sequence[int], images: Mappi
         if disks[position].bus not in {None, bus}:
             raise invalid(f"disk[{position}].bus", f"fleet attaches all disks with the bus of the first, {bus}")
     for position in cdroms:
-        _require_disc(disks[position], f"disk[{position}]", images)
+        _require_cdrom(disks[position], f"disk[{position}]", images)
 
 
-def _require_disc(disk: Disk, field: str, images: Mapping[str, Image]) -> None:
+def _require_cdrom(disk: Disk, field: str, images: Mapping[str, Image]) -> None:
     if disk.base and (disk.base not in images or images[disk.base].format is not ImageFormat.ISO):
         raise invalid(f"{field}.base", f"a CD-ROM needs an ISO, and fleet has no ISO named {shown(disk.base)}")
     bus = "scsi" if any(image.arch == ARM64 for image in images.values()) else "sata"

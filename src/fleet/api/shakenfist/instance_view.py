@@ -5,7 +5,7 @@ The client's Ansible module deletes and recreates an instance that reads differe
 | the instance                                       | reads                                 | `/sf` deletes it |
 |----------------------------------------------------|---------------------------------------|------------------|
 | was created through `/sf`                          | as it was sent, also after moves      | yes              |
-| was created there, then its discs were changed     | as it was sent                        | yes              |
+| was created there, then its CD-ROMs were changed   | as it was sent                        | yes              |
 | was created there, then resized by fleet           | as it was sent, with `present_size`   | no               |
 | was created there, then its disks were changed     | as it was sent, with `present_size`   | no               |
 | was created there, then renamed by fleet           | as it was sent, but with its new name | no               |

@@ -34,7 +34,7 @@ def insert(
     drive: Drive = 1,
     waiting: WaitOptions,
 ) -> None:
-    """Put an ISO into a drive, in place of its disc. A guest without drives gets them at its next start."""
+    """Put an ISO into a drive, in place of its CD-ROM. A guest without drives gets them at its next start."""
     change = cli.api.instances.insert_cdrom(resolve_instance(cli, instance), image, drive=drive)
     _follow(cli, instance, change, waiting.for_a_disk())
     if not cli.output.is_human:

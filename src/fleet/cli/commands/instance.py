@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from fleet.client import Instance as InstanceRecord
 
 app = CommandGroup()
-app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the discs of an instance.")
+app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the CD-ROMs of an instance.")
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:

@@ -67,7 +67,7 @@ NETWORK_HELP: Final = (
     f"A network to join; repeatable; default: the node's first. The admin may add {', '.join(LISTS)} and "
     "mac, as in lan,address=192.0.2.50/24,gateway=192.0.2.1"
 )
-CDROM_HELP: Final = "A disc for the first drive; repeat it for the second. Without --image, the root disk is blank"
+CDROM_HELP: Final = "A CD-ROM for the first drive; repeat it for the second. Without --image, the root disk is blank"
 DEDICATED: Final = Option("--dedicated/--no-dedicated", help="Whole physical cores, and memory from their NUMA cell")
 
 

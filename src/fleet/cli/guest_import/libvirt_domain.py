@@ -174,7 +174,7 @@ def _dropped(domain: Element) -> Iterator[str]:
     for disk in domain.iterfind("devices/disk"):
         name = attribute_of(disk, "source", "file") or attribute_of(disk, "source", "dev")
         if disk.get("device") in {"cdrom", "floppy"} and name:
-            yield f"{shown(attribute_of(disk, 'target', 'dev'))[1:-1]}: the disc {quoted(name)}"
+            yield f"{shown(attribute_of(disk, 'target', 'dev'))[1:-1]}: the CD-ROM {quoted(name)}"
     for path, meaning in _SETTINGS.items():
         if domain.find(path) is not None:
             yield f"{path.rpartition('/')[2].partition('[')[0]}: {meaning}"

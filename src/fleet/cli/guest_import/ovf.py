@@ -168,7 +168,7 @@ def _dropped_devices(envelope: Envelope) -> Iterator[str]:
         if kind in _DEVICES:
             yield f"{name}: {_DEVICES[kind]}"
         elif kind in {Resource.CD_DRIVE, Resource.DVD_DRIVE} and item["hostresource"]:
-            yield f"{name}: the disc in it"
+            yield f"{name}: the CD-ROM in it"
         elif kind in {Resource.CPU, Resource.MEMORY} and item["reservation"] not in {"", "0"}:
             yield f"{name}: its reservation"
         elif kind not in standard and subtype.lower() not in _PLUMBING:

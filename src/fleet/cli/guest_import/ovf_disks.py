@@ -61,11 +61,11 @@ def read_disks(envelope: Envelope, package: Package) -> list[GuestDisk]:
             attached[Element("Disk", fileRef=disk_id)] = item
         elif disk_id:
             raise BadGuest(f"a drive holds {shown(item['hostresource'])}, which the DiskSection does not list")
-    discs = {
+    cdroms = {
         _resource_id(item) for item in envelope.items_of(Resource.CD_DRIVE, Resource.DVD_DRIVE, Resource.FLOPPY_DRIVE)
     }
     for disk_id, disk in listed.items():
-        if disk_id not in discs and disk.get("fileRef"):
+        if disk_id not in cdroms and disk.get("fileRef"):
             attached.setdefault(disk, Item())
     in_order = sorted(attached, key=lambda disk: not is_true(disk.get("boot", "")))  # oVirt's mark
     disks = []

@@ -103,7 +103,7 @@ def read_conf(text: str, path: Path, disk_files: Mapping[str, Path], host: Proxm
             size_bytes=_size_bytes(key, drives[key]),
         )
         for key in _in_boot_order(drives, settings)
-        if not _is_disc(drives[key])
+        if not _is_cdrom(drives[key])
     ]
     firmware = _firmware(settings)
     variables = None
@@ -167,7 +167,7 @@ def _properties(text: str, default_key: str) -> dict[str, str]:
     return properties
 
 
-def _is_disc(drive: Mapping[str, str]) -> bool:
+def _is_cdrom(drive: Mapping[str, str]) -> bool:
     is_empty = drive["file"].lower() in {"none", "cdrom"}
     return is_empty or drive.get("media", "").lower() == "cdrom" or bool(_CLOUD_INIT_VOLUME.search(drive["file"]))
 
@@ -279,8 +279,8 @@ def _dropped_sections(text: str) -> Iterator[str]:
 def _dropped_of_drive(key: str, drive: Mapping[str, str]) -> Iterator[str]:
     if _CLOUD_INIT_VOLUME.search(drive["file"]):
         yield f"{key}: the drive for cloud-init"
-    elif _is_disc(drive) and drive["file"].lower() != "none":
-        yield f"{key}: the disc {quoted(drive['file'])}"
+    elif _is_cdrom(drive) and drive["file"].lower() != "none":
+        yield f"{key}: the CD-ROM {quoted(drive['file'])}"
     if any(map(_RATE_LIMIT.fullmatch, drive)):
         yield f"{key}: its rate limits"
     if drive.keys() & {"serial", "wwn"}:

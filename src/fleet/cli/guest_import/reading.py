@@ -143,7 +143,7 @@ def _with_disk_files(guest: SourceGuest, disk_files: Mapping[str, Path]) -> Sour
         if key not in keys:
             raise BadGuest(f"--disk-file names {shown(key)}, but the guest's disks are {', '.join(map(shown, keys))}")
     if isinstance(guest.disks[0].data, BlankDisk) and keys[0] not in disk_files:
-        raise BadGuest("its first disk is empty, so the guest installs itself from a disc; use `create --cdrom`")
+        raise BadGuest("its first disk is empty, so the guest installs itself from a CD-ROM; use `create --cdrom`")
 
     def chosen(key: str, data: DiskData) -> DiskData:
         if key in disk_files:

@@ -156,8 +156,8 @@ def _in_boot_order(drives: list[str], settings: _Settings) -> list[str]:
 def _is_disk(drive: str, settings: _Settings) -> bool:
     """A controller that is switched off hides its drives. IDE controllers are not listed."""
     kind = settings.get(f"{drive}.devicetype").lower()
-    is_disc = "cdrom" in kind or settings.get(f"{drive}.filename").lower().endswith(".iso")
-    return not is_disc and "passthru" not in kind and settings.is_on(f"{drive.partition(':')[0]}.present", "true")
+    is_cdrom = "cdrom" in kind or settings.get(f"{drive}.filename").lower().endswith(".iso")
+    return not is_cdrom and "passthru" not in kind and settings.is_on(f"{drive.partition(':')[0]}.present", "true")
 
 
 def _disk(drive: str, settings: _Settings, folder: OwnFolder) -> GuestDisk:
@@ -225,7 +225,7 @@ def _dropped_of_drive(drive: str, settings: _Settings) -> Iterator[str]:
     elif "passthru" in kind:
         yield f"{drive}: a SCSI device of the host"
     elif name.lower().endswith(".iso"):
-        yield f"{drive}: the disc {quoted(name)}"
+        yield f"{drive}: the CD-ROM {quoted(name)}"
     elif "cdrom" not in kind:
         yield f"{drive}: the disk {quoted(name)}, whose controller is switched off"
 

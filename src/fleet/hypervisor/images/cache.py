@@ -93,8 +93,8 @@ class ImageCache:
         (_, path), *_ = _paths(self.folder, image)
         return None if image.initrd else path
 
-    def disc_paths(self, discs: Sequence[Image | None]) -> tuple[Path | None, ...]:
-        return tuple(None if disc is None else self.disk_path(disc) for disc in discs)
+    def cdrom_paths(self, cdroms: Sequence[Image | None]) -> tuple[Path | None, ...]:
+        return tuple(None if cdrom is None else self.disk_path(cdrom) for cdrom in cdroms)
 
     def complete_files(self) -> list[Path]:
         """The stem of each path is the file's digest."""
@@ -185,7 +185,7 @@ class ImageCache:
                 name = f"image {image.name}"
                 if path.suffix == ".initrd":
                     check_initrd(target, name, file.size_bytes)
-                elif image.format is ImageFormat.ISO:  # a hybrid disc would pass for a raw disk
+                elif image.format is ImageFormat.ISO:  # a hybrid ISO image would pass for a raw disk
                     read_iso_facts(target, name, file.size_bytes)
                 else:
                     facts = read_facts(target, name, file.size_bytes)

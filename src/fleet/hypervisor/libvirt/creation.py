@@ -141,8 +141,8 @@ class GuestCreation:
         spec = for_present_disk(root, spec)
         saved_variables.load(root)
         with self._holding_image(spec, progress) as image, ExitStack() as held:
-            for disc in spec.discs:
-                held.enter_context(self.images.holding(disc, progress))
+            for cdrom in spec.cdroms:
+                held.enter_context(self.images.holding(cdrom, progress))
             shared = self.confinement.read_shared_cpus(spec.hardware.cell)
             xml = ""
             try:
@@ -153,7 +153,7 @@ class GuestCreation:
                     require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])
                 uefi = self._prepare_firmware(root, spec, host, image)
                 spec = self.access.tpm.provide_for_new_domain(spec, root)
-                files = replace(files, uefi=uefi, discs=self.images.disc_paths(spec.discs))
+                files = replace(files, uefi=uefi, cdroms=self.images.cdrom_paths(spec.cdroms))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
                 start = partial(self._start_new, spec=spec, xml=xml)

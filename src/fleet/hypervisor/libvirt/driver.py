@@ -291,10 +291,10 @@ class LibvirtHypervisor(Hypervisor):
         self._rescue.remove_forgotten(uuid)
         power.start(self._link, uuid, self._prepare_own_system, progress)
 
-    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
+    def start_from_cdrom(self, uuid: str, progress: Progress = no_progress) -> None:
         self._access.catch_up(uuid)
         self._rescue.remove_forgotten(uuid)
-        power.start_from_disc(self._link, uuid, self._prepare_own_system, progress)
+        power.start_from_cdrom(self._link, uuid, self._prepare_own_system, progress)
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
         has_firmware = self._firmware.put(spec)
@@ -303,9 +303,9 @@ class LibvirtHypervisor(Hypervisor):
     def has_reset_variables(self, uuid: str, reset_id: str) -> bool:
         return self._firmware.has_had_reset(uuid, reset_id)
 
-    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+    def change_cdrom(self, spec: DomainSpec, drive: int) -> bool:
         self._access.catch_up(spec.uuid)
-        return self._drives.change_disc(spec, drive)
+        return self._drives.change_cdrom(spec, drive)
 
     def assign(self, spec: DomainSpec) -> None:
         self._hardware.assign(spec)

@@ -1,12 +1,12 @@
-"""The part of the libvirt driver that gives an existing guest its virtual hardware and its discs.
+"""The part of the libvirt driver that gives an existing guest its virtual hardware and its CD-ROMs.
 
-| the guest             | `put_virtual_hardware` | `change_disc`                                   |
-|-----------------------|------------------------|-------------------------------------------------|
-| is off                | stored definition      | stored definition                               |
-| runs, or is paused    | nothing                | its drive, if it has one; the stored definition |
-| has saved memory      | nothing                | refused: that memory knows the old disc         |
+| the guest          | `put_virtual_hardware` | `change_cdrom`                                  |
+|--------------------|------------------------|-------------------------------------------------|
+| is off             | stored definition      | stored definition                               |
+| runs, or is paused | nothing                | its drive, if it has one; the stored definition |
+| has saved memory   | nothing                | refused: that memory knows the old CD-ROM       |
 
-A disc is a file in the image cache, which keeps every file that a definition names.
+A CD-ROM is a file in the image cache, which keeps every file that a definition names.
 """
 
 from dataclasses import dataclass
@@ -23,11 +23,11 @@ from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
 from fleet.hypervisor.libvirt.xml.guest_devices import has_guest_devices, put_guest_devices
 from fleet.hypervisor.libvirt.xml.virtual_hardware import (
     ColdDevices,
+    cdrom_in,
     cold_devices_in,
-    disc_in,
     drive_in,
     put_virtual_hardware,
-    set_disc,
+    set_cdrom,
 )
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError, refused
@@ -62,23 +62,23 @@ class GuestDrives:
             return False
         return bool(self.link.on_domain(spec.uuid, put, START_SECONDS, lane=Lane.JOB))
 
-    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
-        with self.images.holding(spec.disc_in(drive)):
-            change = partial(self._change_disc, spec=spec, drive=drive)
-            has_disc = self.link.on_domain(spec.uuid, change, START_SECONDS, lane=Lane.JOB)
-        if has_disc is None:
+    def change_cdrom(self, spec: DomainSpec, drive: int) -> bool:
+        with self.images.holding(spec.cdrom_in(drive)):
+            change = partial(self._change_cdrom, spec=spec, drive=drive)
+            has_cdrom = self.link.on_domain(spec.uuid, change, START_SECONDS, lane=Lane.JOB)
+        if has_cdrom is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {spec.uuid}")
-        return has_disc
+        return has_cdrom
 
-    def _change_disc(self, domain: Any, spec: DomainSpec, drive: int) -> bool:
+    def _change_cdrom(self, domain: Any, spec: DomainSpec, drive: int) -> bool:
         definition = self.link.definition(domain)
         if definition.domain.adopted or definition.is_rescue:
             raise refused(f"{spec.name} is adopted, or runs a rescue system")
         if is_saved(domain):
             raise asleep()
-        has_disc = not domain.isActive() or self._change_live(domain, spec, drive)
+        has_cdrom = not domain.isActive() or self._change_live(domain, spec, drive)
         self._store(domain, spec)
-        return has_disc
+        return has_cdrom
 
     def _change_live(self, domain: Any, spec: DomainSpec, drive: int) -> bool:
         """False: the guest has no drives."""
@@ -86,13 +86,13 @@ class GuestDrives:
         element = drive_in(_live(domain), drive)
         if element is None:
             return False
-        disc = spec.disc_in(drive)
-        path = None if disc is None else self.images.disk_path(disc)
+        cdrom = spec.cdrom_in(drive)
+        path = None if cdrom is None else self.images.disk_path(cdrom)
         # libvirt takes the same file for no change, and would leave open a tray that the guest has ejected.
-        is_in_open_tray = disc_in(element) == path and element.find("target[@tray='open']") is not None
+        is_in_open_tray = cdrom_in(element) == path and element.find("target[@tray='open']") is not None
         flags = lib.VIR_DOMAIN_DEVICE_MODIFY_LIVE | lib.VIR_DOMAIN_DEVICE_MODIFY_FORCE  # a guest can lock its tray
         for step in (None, path) if is_in_open_tray else (path,):
-            set_disc(element, step, self.link.host(domain.connect()))
+            set_cdrom(element, step, self.link.host(domain.connect()))
             domain.updateDeviceFlags(ET.tostring(element, encoding="unicode"), flags)
         self.link.changed(spec.uuid)
         return True
@@ -109,9 +109,9 @@ class GuestDrives:
         xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_SECURE)
         stored = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
         before = ET.tostring(stored)
-        discs = self.images.disc_paths(spec.discs)
+        cdroms = self.images.cdrom_paths(spec.cdroms)
         host = self.link.host(domain.connect())
-        put_virtual_hardware(stored, spec.virtual_hardware, discs, host)
+        put_virtual_hardware(stored, spec.virtual_hardware, cdroms, host)
         if not domain.isActive():  # both definitions of a running guest must have the same targets for its disks
             put_guest_devices(stored, spec.virtual_hardware, host)
         if ET.tostring(stored) == before:

@@ -55,7 +55,7 @@ def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], pr
     link.changed(uuid)
 
 
-def start_from_disc(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], progress: Progress) -> None:
+def start_from_cdrom(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], progress: Progress) -> None:
     def power_on(connection: Any) -> None:
         domain = link.find(connection, uuid)
         if domain is None:

@@ -92,7 +92,7 @@ class SimulatedHypervisor(Hypervisor):
         )
         with self._call("create") as state:
             if spec.uuid not in state.domains:
-                state.put_discs(spec)
+                state.put_cdroms(spec)
                 state.reset_variables(spec)
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
             state.write_files(spec.uuid, spec.disks)
@@ -230,9 +230,9 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("start") as state:
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None, paused_by=None)
 
-    def start_from_disc(self, uuid: str, progress: Progress = no_progress) -> None:
-        if not any(read_state(self.path).discs.get(uuid, ())[:1]):
-            raise refused("the guest has no disc in drive 1")
+    def start_from_cdrom(self, uuid: str, progress: Progress = no_progress) -> None:
+        if not any(read_state(self.path).cdroms.get(uuid, ())[:1]):
+            raise refused("the guest has no CD-ROM in drive 1")
         self.start(uuid, progress)
 
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
@@ -251,13 +251,13 @@ class SimulatedHypervisor(Hypervisor):
     def has_reset_variables(self, uuid: str, reset_id: str) -> bool:
         return read_state(self.path).resets.get(uuid) == reset_id
 
-    def change_disc(self, spec: DomainSpec, drive: int) -> bool:
+    def change_cdrom(self, spec: DomainSpec, drive: int) -> bool:
         with self._call("change_disc") as state:
             state.require_awake(spec.uuid)
             if not state.get(spec.uuid).state.holds_capacity:
                 state.put_hardware(spec)
-            elif spec.uuid in state.discs:
-                state.put_discs(spec)
+            elif spec.uuid in state.cdroms:
+                state.put_cdroms(spec)
             else:
                 return False
         return True
@@ -513,20 +513,20 @@ class SimulatedHypervisor(Hypervisor):
         destination.put(
             replace(domain, hardware=hardware, gpu_uuids=(), detached_disks=()),
             own_disk=spec.uuid in source.own_disks,
-            discs=source.discs.get(spec.uuid),
+            cdroms=source.cdroms.get(spec.uuid),
         )
         with self._call("migrate", delayed=False) as state:
             state.domains.pop(spec.uuid, None)
             state.remove_files(spec.uuid, spec.shared_pools)  # only the node of the guest lists a shared file
 
-    def put(self, domain: Domain, *, own_disk: bool = False, discs: list[str] | None = None) -> None:
+    def put(self, domain: Domain, *, own_disk: bool = False, cdroms: list[str] | None = None) -> None:
         with self._locked() as state:
             state.domains[domain.uuid] = domain
             state.write_files(domain.uuid, domain.disks)
             if own_disk:
                 state.own_disks.add(domain.uuid)
-            if discs is not None:
-                state.discs[domain.uuid] = discs
+            if cdroms is not None:
+                state.cdroms[domain.uuid] = cdroms
 
     @contextmanager
     def _call(self, call: Call, *, delayed: bool = True) -> Iterator[SimulatedState]:

@@ -35,7 +35,7 @@ class SimulatedState:
     own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
     data_files: dict[str, dict[str, Disk]] = field(default_factory=dict)  # by uuid and name; they can outlast a domain
     rescues: set[str] = field(default_factory=set)  # the domains that run a rescue system
-    discs: dict[str, list[str]] = field(default_factory=dict)  # their names by drive, for each domain that has drives
+    cdroms: dict[str, list[str]] = field(default_factory=dict)  # their names by drive, for each domain that has drives
     resets: dict[str, str] = field(default_factory=dict)  # the id of the last reset of each domain's UEFI variables
 
     def get(self, uuid: str) -> Domain:
@@ -75,16 +75,16 @@ class SimulatedState:
         self.domains[uuid] = replace(domain, disk_gb=root.size_gb, pool=root.pool, data_disks=tuple(data_disks))
         self.write_files(uuid, [disk])
 
-    def put_discs(self, spec: DomainSpec) -> None:
-        self.discs.pop(spec.uuid, None)
+    def put_cdroms(self, spec: DomainSpec) -> None:
+        self.cdroms.pop(spec.uuid, None)
         if spec.virtual_hardware.drives:
-            self.discs[spec.uuid] = without_empty_end([disc.name if disc else "" for disc in spec.discs])
+            self.cdroms[spec.uuid] = without_empty_end([cdrom.name if cdrom else "" for cdrom in spec.cdroms])
 
     def put_hardware(self, spec: DomainSpec) -> None:
         """It keeps the usual values too: an empty report would mean "unknown", and leave the ledger's facts."""
         hardware = spec.virtual_hardware.model_dump(mode="json", exclude_none=True)
         self.domains[spec.uuid] = replace(self.get(spec.uuid), present_hardware=hardware)
-        self.put_discs(spec)
+        self.put_cdroms(spec)
 
     def reset_variables(self, spec: DomainSpec) -> None:
         if spec.variables_reset and spec.starts:
@@ -116,7 +116,7 @@ def write_state(path: Path, state: SimulatedState) -> None:
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
     content["rescues"] = sorted(state.rescues & with_process)
-    content["discs"] = {uuid: names for uuid, names in state.discs.items() if uuid in state.domains}
+    content["discs"] = {uuid: names for uuid, names in state.cdroms.items() if uuid in state.domains}
     temporary = Path(f"{path}.next")
     temporary.write_bytes(json.dumps(content, default=asdict).encode())
     temporary.replace(path)
@@ -136,7 +136,7 @@ def read_state(path: Path) -> SimulatedState:
                 state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
                 state.rescues.update(content.get("rescues", ()))
                 state.resets.update(content.get("resets", {}))
-                state.discs.update(content.get("discs", {}))
+                state.cdroms.update(content.get("discs", {}))
                 for uuid, files in dict(content.get("data_files", {})).items():
                     state.write_files(uuid, disks_from_json(files))
                 return state

@@ -1,11 +1,11 @@
-"""The discs that instances use. `images.remove` refuses an ISO while one of its rows counts.
+"""The CD-ROMs that instances use. `images.remove` refuses an ISO while one of its rows counts.
 
-| `operation_uuid` | the disc                    | the row counts                       |
-|------------------|-----------------------------|--------------------------------------|
-| empty            | is in the drive             | until the instance is deleted        |
-| an operation's   | is on its way to the drive  | while that operation is unfinished   |
+| `operation_uuid` | the CD-ROM                 | the row counts                     |
+|------------------|----------------------------|------------------------------------|
+| empty            | is in the drive            | until the instance is deleted      |
+| an operation's   | is on its way to the drive | while that operation is unfinished |
 
-So no cancel, failure or loss of a node has to release a disc. A new use shares the lock on the image's row, which
+So no cancel, failure or loss of a node has to release a CD-ROM. A new use shares the lock on the image's row, which
 `images.remove` takes before it looks for users: of the two, the later one sees the other, and is refused.
 """
 
@@ -56,7 +56,7 @@ NAMING = Sql("""
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hold:
-    """Keeps an ISO from being removed. If it is removed already, the plan ends as `Outdated("disc")`."""
+    """Keeps an ISO from being removed. If it is removed already, the plan ends as `Outdated("cdrom")`."""
 
     instance_uuid: str
     drive: int  # counts from 1
@@ -73,7 +73,7 @@ class Loaded:
     image_id: str | None  # None: the drive is empty
 
 
-DiscChange = Hold | Loaded
+CdromChange = Hold | Loaded
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class User:
     drive: int
 
 
-def change(batch: Batch, wanted: DiscChange) -> int | None:
+def change(batch: Batch, wanted: CdromChange) -> int | None:
     """Add the change to a batch. Return the position of the statement that must match a row, if there is one."""
     drive = {"instance_uuid": wanted.instance_uuid, "drive": wanted.drive}
     if isinstance(wanted, Loaded):
@@ -110,13 +110,13 @@ def users(source: Source, image_id: str) -> list[User]:
 
 
 def ids_named(source: Source, cdroms: Sequence[str]) -> dict[int, str]:
-    """Return the ids of the discs that a domain names, by drive. A drive with an unknown name counts as empty."""
+    """Return the ids of the CD-ROMs that a domain names, by drive. A drive with an unknown name counts as empty."""
     ids = {drive: LOCK_NAMED.scalar(source, name=name) for drive, name in enumerate(cdroms, start=1) if name}
     return {drive: image_id for drive, image_id in ids.items() if image_id is not None}
 
 
 def follow_names(conn: Connection, instance_uuid: str, cdroms: Sequence[str]) -> None:
-    """Record the discs that a domain names, after the ledger has lost them. The instance's row must be locked."""
+    """Record the CD-ROMs that a domain names, after the ledger has lost them. The instance's row must be locked."""
     for drive in inserted_ids(conn, instance_uuid):
         EMPTY.run(conn, instance_uuid=instance_uuid, drive=drive)
     for drive, image_id in ids_named(conn, cdroms).items():
@@ -134,7 +134,7 @@ def unlinked(db: Database) -> dict[str, list[str]]:
 
 
 def link(db: Database, instance_uuid: str) -> None:
-    """Record those discs of an instance whose images have been added again."""
+    """Record those CD-ROMs of an instance whose images have been added again."""
 
     def work(conn: Connection) -> None:
         follow_names(conn, instance_uuid, json.loads(LOCK_NAMES.scalar(conn, uuid=instance_uuid) or "[]"))

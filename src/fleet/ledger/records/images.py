@@ -90,7 +90,7 @@ def by_id(source: Source, image_id: str) -> Image | None:
 
 
 def in_drives(source: Source, instance_uuid: str) -> tuple[Image | None, ...]:
-    """Return an instance's discs by drive, up to the last drive that has one."""
+    """Return an instance's CD-ROMs by drive, up to the last drive that has one."""
     ids = cdroms.inserted_ids(source, instance_uuid)
     drives = range(1, max(ids, default=0) + 1)
     return tuple(by_id(source, ids[drive]) if drive in ids else None for drive in drives)

@@ -235,7 +235,7 @@ class InstanceView:
 
     @property
     def cdroms(self) -> Sequence[str]:
-        """The names of its discs, by drive."""
+        """The names of its CD-ROMs, by drive."""
         return self.request.get("cdroms", ())
 
     @property
@@ -316,13 +316,13 @@ class NewInstance:
     descent: Descent = ()  # of its disk; empty: unknown
     disk_ids: DiskIds | None = None
     revision: int = 0
-    disc_ids: Mapping[int, str] = field(default_factory=dict)  # of the images in its drives, by drive
+    cdrom_ids: Mapping[int, str] = field(default_factory=dict)  # of the images in its drives, by drive
 
     @property
-    def disc_holds(self) -> list[cdroms.Hold]:
+    def cdrom_holds(self) -> list[cdroms.Hold]:
         return [
             cdroms.Hold(instance_uuid=self.uuid, drive=drive, image_id=image_id)
-            for drive, image_id in self.disc_ids.items()
+            for drive, image_id in self.cdrom_ids.items()
         ]
 
 
@@ -354,7 +354,7 @@ class InstanceChange:
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
     pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
     rate_limits: Mapping[str, int] | None = None  # by field of the request; likewise
-    cdroms: Sequence[str] | None = None  # likewise. It also gives the guest drives; the plan's `discs` must agree
+    cdroms: Sequence[str] | None = None  # likewise. It also gives the guest drives; the plan's `cdroms` must agree
     request_patch: Mapping[str, Any] | None = None  # likewise; a JSON merge patch of its request
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain

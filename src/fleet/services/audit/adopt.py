@@ -165,7 +165,7 @@ def record_instance(
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
-            disc_ids=cdroms.ids_named(db, request.cdroms),
+            cdrom_ids=cdroms.ids_named(db, request.cdroms),
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -59,7 +59,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 incomplete.add(found.node.name)
             yield _row(found.node.name, domain, result, note)
     yield from _link_later_images(ctx, whole, dry_run=dry_run)
-    yield from _link_later_discs(ctx, dry_run=dry_run)
+    yield from _link_later_cdroms(ctx, dry_run=dry_run)
     if not dry_run:
         incomplete |= _take_later_joins(ctx, whole)
         address_list.complete(ctx.database)
@@ -79,7 +79,7 @@ def _link_later_images(ctx: NodeAccess, whole: Audit, *, dry_run: bool) -> Itera
                 yield _row(node, domain, "unchanged", _without_image(domain))
 
 
-def _link_later_discs(ctx: NodeAccess, *, dry_run: bool) -> Iterator[dict[str, Any]]:
+def _link_later_cdroms(ctx: NodeAccess, *, dry_run: bool) -> Iterator[dict[str, Any]]:
     db = ctx.database
     for uuid, iso_names in cdroms.unlinked(db).items():
         instance = instances.get(db, uuid)

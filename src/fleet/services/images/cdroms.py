@@ -23,9 +23,9 @@ def find(db: Database, name: str, field: str) -> Image:
 
 
 def named_in(db: Database, cdroms: Sequence[str]) -> tuple[Image | None, ...]:
-    """Return the discs of a request, by drive."""
+    """Return the CD-ROMs of a request, by drive."""
     return tuple(find(db, name, f"cdroms[{index}]") if name else None for index, name in enumerate(cdroms))
 
 
-def ids_by_drive(discs: Sequence[Image | None]) -> dict[int, str]:
-    return {drive: disc.id for drive, disc in enumerate(discs, start=1) if disc is not None}
+def ids_by_drive(cdroms: Sequence[Image | None]) -> dict[int, str]:
+    return {drive: cdrom.id for drive, cdrom in enumerate(cdroms, start=1) if cdrom is not None}

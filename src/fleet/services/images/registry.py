@@ -173,7 +173,7 @@ def _checked_arch(wanted: NewImage, facts: Facts) -> str:
             "arch", f"its name says {other}, but fleet runs amd64 and arm64; if the name misleads, give arch"
         )
     arch = arch or effective_arch(platform.machine())
-    if is_kernel and facts.arch not in {"", arch}:  # a disc may have further loaders
+    if is_kernel and facts.arch not in {"", arch}:  # an ISO image may have further loaders
         raise _invalid("arch", f"{wanted.name} is a kernel for {facts.arch}, not for {arch}")
     if 0 < wanted.min_disk_gb < facts.min_disk_gb:
         raise _invalid(

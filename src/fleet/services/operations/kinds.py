@@ -224,7 +224,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         ),
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
-        # Its reservation would freeze the charge. A disc can give the guest drives, which the destination must know.
+        # Its reservation would freeze the charge. A CD-ROM can give the guest drives, which the destination must know.
         waits_behind=_WORK_ON_A_GUEST - {*DISK_KINDS, OperationKind.CHANGE_DISC},
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
@@ -353,14 +353,14 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         module="changes.change_cdrom",
         is_action=True,
         accepts=Accepts(
-            verb="change a disc",
+            verb="change a CD-ROM",
             states=POWERED,
             refused_by=frozenset({*_NOT_MANAGED, Obstacle.RESCUE}),
         ),
         cancel=Cancel.ANY_TIME,
-        undo=undo.change_disc,
+        undo=undo.change_cdrom,
         waits_behind=_WORK_ON_A_GUEST - {OperationKind.MIGRATE},  # the destination may know no drives
-        instead_of_retry="the drive may have changed since; insert or eject the disc again instead",
+        instead_of_retry="the drive may have changed since; insert or eject the CD-ROM again instead",
     ),
     OperationKind.CLEAN: Kind(
         module="deletion.clean",

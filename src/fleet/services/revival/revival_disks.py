@@ -67,7 +67,7 @@ def require_possible(db: Database, instance: InstanceView, plan: DiskPlan) -> No
     command = f"fleet ctl restore-guests {name}"
     is_root_lost = ROOT in plan.names(DiskAction.STRANDED, DiskAction.REBUILT)
     if is_root_lost and instance.disk_gb and has_blank_disk(instance.request):
-        problem = "its root disk is missing, and was installed from a disc, so nothing can rebuild it"
+        problem = "its root disk is missing, and was installed from a CD-ROM, so nothing can rebuild it"
         ways_on = f"put the data back and repeat this, or choose a snapshot with `{command} --snapshot NAME`"
         raise Conflict(f"{problem}; {ways_on}, or give up the instance with `fleet instance delete {name}`")
     stranded = plan.names(DiskAction.STRANDED)

@@ -253,7 +253,7 @@ def _verdict_without_disk(
 
 def _why_no_image(ctx: Context, instance: InstanceView) -> str | None:
     if has_blank_disk(instance.request) and instance.disk_gb:
-        return "a root disk that was installed from a disc has no image to rebuild it from"
+        return "a root disk that was installed from a CD-ROM has no image to rebuild it from"
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
     if image is None or image.has_file:
         return None

@@ -72,8 +72,8 @@ class BadImage(ValueError):
 @dataclass(frozen=True, slots=True)
 class Facts:
     format: ImageFormat
-    arch: str = ""  # empty for a disk, and for a disc that does not tell
-    disk_bytes: int = 0  # 0 for a kernel or a disc
+    arch: str = ""  # empty for a disk, and for an ISO image that does not tell
+    disk_bytes: int = 0  # 0 for a kernel or an ISO image
     uefi_only: bool = False
     proves_length: bool = field(default=False, compare=False)  # its own tables show that it is not cut off
     lacks_boot_sector: bool = field(default=False, compare=False)  # False also if that sector was not read
@@ -84,7 +84,7 @@ class Facts:
 
 
 def boot_warnings(facts: Facts, name: str) -> list[str]:
-    """For a disk or disc that a guest is to boot from."""
+    """For a disk or ISO image that a guest is to boot from."""
     if not facts.lacks_boot_sector:
         return []
     if facts.format is ImageFormat.ISO:
@@ -93,12 +93,12 @@ def boot_warnings(facts: Facts, name: str) -> list[str]:
 
 
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
-    """Like `read_facts`, but stricter, and it knows discs.
+    """Like `read_facts`, but stricter, and it knows ISO images.
 
-    stored(0.3.0): nodes must still accept the images that it registered, such as a hybrid disc as a raw disk.
+    stored(0.3.0): nodes must still accept the images that it registered, such as a hybrid ISO image as a raw disk.
     """
     head = _head(file, name, size)
-    if iso_image.is_disc(head) and not head.startswith(QCOW2_MAGIC):
+    if iso_image.is_iso(head) and not head.startswith(QCOW2_MAGIC):
         return read_iso_facts(file, name, size, head_only=head_only)
     facts = read_facts(file, name, size, head_only=head_only)
     if facts.format is ImageFormat.KERNEL and not facts.arch:
@@ -116,12 +116,12 @@ def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = Fa
 
 
 def read_iso_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
-    """Raise BadImage unless the file is a complete disc."""
+    """Raise BadImage unless the file is a complete ISO image."""
     head = _head(file, name, size)
-    if not iso_image.is_disc(head):
+    if not iso_image.is_iso(head):
         raise BadImage(f"{name} is not an ISO file")
     volume_end = iso_image.iso_9660_end(head)
-    # A hybrid disc may have further partitions behind its volume, such as the one that UEFI boots from.
+    # A hybrid ISO image may have further partitions behind its volume, such as the one that UEFI boots from.
     require_size(name, size, max(volume_end, gpt_end(head), partitions_end(head)))
     if head_only:
         return Facts(ImageFormat.ISO, proves_length=volume_end > 0)

@@ -1,4 +1,4 @@
-"""The image of an optical disc: its length by ISO 9660 or UDF (ECMA-119, ECMA-167), and how it boots (El Torito)."""
+"""An ISO image: its length by ISO 9660 or UDF (ECMA-119, ECMA-167), and how it boots (El Torito)."""
 
 import struct
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from fleet.model.arch import AMD64, ARM64
 from fleet.storage.formats.boot_sector import Readable
 
 BLOCK: Final = 2048
-_DESCRIPTORS_AT: Final = 16 * BLOCK  # the bytes before are free for the partition table of a hybrid disc
+_DESCRIPTORS_AT: Final = 16 * BLOCK  # the bytes before are free for the partition table of a hybrid ISO image
 _PRIMARY: Final = b"\x01CD001"
 _BOOT_RECORD: Final = b"\x00CD001\x01EL TORITO SPECIFICATION"
 _UDF: Final = (b"\x00NSR02", b"\x00NSR03")
@@ -34,13 +34,13 @@ class BootWays(NamedTuple):
     arch: str = ""  # empty: unknown, or several
 
 
-def is_disc(head: bytes) -> bool:
+def is_iso(head: bytes) -> bool:
     """`head` is the start of a file, with its volume descriptors."""
     return _descriptor(head, _PRIMARY, *_UDF) is not None
 
 
 def iso_9660_end(head: bytes) -> int:
-    """Return the length in bytes of the ISO 9660 volume; 0 for a disc with only UDF."""
+    """Return the length in bytes of the ISO 9660 volume; 0 for an ISO image with only UDF."""
     primary = _descriptor(head, _PRIMARY)
     if primary is None:
         return 0
@@ -50,7 +50,7 @@ def iso_9660_end(head: bytes) -> int:
 
 
 def udf_end(file: Readable, head: bytes) -> int:
-    """Return the length in bytes that the UDF partitions need; 0 if the disc has none."""
+    """Return the length in bytes that the UDF partitions need; 0 if the ISO image has none."""
     if _descriptor(head, *_UDF) is None:
         return 0
     anchor = _read(file, _UDF_ANCHOR_BLOCK, BLOCK)
@@ -89,7 +89,7 @@ def boot_ways(file: Readable, head: bytes) -> BootWays:
 
 def _descriptor(head: bytes, *magics: bytes) -> bytes | None:
     descriptors = list(_blocks(head[_DESCRIPTORS_AT:]))
-    # The sequence has no gap, so a disk that merely holds such a block further on is no disc.
+    # The sequence has no gap, so a disk that merely holds such a block further on is no ISO image.
     if not descriptors or descriptors[0][1:6] not in {b"CD001", b"BEA01"}:
         return None
     return next((descriptor for descriptor in descriptors if descriptor.startswith(magics)), None)

@@ -3,7 +3,7 @@
 import { Problem, idempotentPost, may, request } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { transfer } from "../lib/files.js";
-import { blankDiskFor, isDisc } from "../lib/images.js";
+import { blankDiskFor, isCdrom } from "../lib/images.js";
 import { go } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
 import { DIGEST, DISK, FILE, LONG_TEXT } from "../lib/types.js";
@@ -94,11 +94,11 @@ export const addImageButtons = () =>
 
 export function imageActions(image) {
   const { name } = image;
-  const linked = isDisc(image)
+  const linked = isCdrom(image)
     ? { cdrom: name, disk_gb: blankDiskFor(image), memory_mb: INSTALLER_MEMORY_MB }
     : { image: name, disk_gb: image.min_disk_gb };
-  const effect = isDisc(image)
-    ? "No guest can get this disc any more. It cannot be removed while it is in a drive."
+  const effect = isCdrom(image)
+    ? "No guest can get this CD-ROM any more. It cannot be removed while it is in a drive."
     : "No new instance can use this image. Its files stay while an instance needs them.";
   const removal = {
     title: `Remove ${name}`,

@@ -71,7 +71,7 @@ export const imageReminder = () =>
   notice(
     "warn",
     el("p", el("b", "Choose an image.")),
-    "There is room, but a guest without an image, a snapshot or a disc has nothing to boot.",
+    "There is room, but a guest without an image, a snapshot or a CD-ROM has nothing to boot.",
   );
 
 const ranking = (decision) =>

@@ -1,6 +1,6 @@
-// A guest's discs and virtual hardware, in a create, in an update and on its page.
+// A guest's CD-ROMs and virtual hardware, in a create, in an update and on its page.
 
-import { discNames } from "../lib/images.js";
+import { cdromNames } from "../lib/images.js";
 import { CHOICE, FLAG, YES_OR_NO } from "../lib/types.js";
 
 /** The values that an update can change. One without `suggest` or `isFlag` is a text, and `empty` is its default. */
@@ -22,7 +22,7 @@ const HARDWARE = {
     hint: "The pointer on the screen then follows exactly.",
     createHint: "Automatic: except for Linux from an image.",
   },
-  drives: { label: "Drives for discs", isFlag: true },
+  drives: { label: "Drives for CD-ROMs", isFlag: true },
 };
 
 const YES_NO_OR_AUTOMATIC = { type: YES_OR_NO, placeholder: "automatic", suggest: ["yes", "no"] };
@@ -43,7 +43,7 @@ export const HARDWARE_NOUNS = Object.fromEntries(
   Object.keys(HARDWARE).map((name) => [`virtual_hardware.${name}`, nounOf(name)]),
 );
 
-export const discField = (spec) => ({ type: CHOICE, placeholder: "none", suggest: discNames, ...spec });
+export const cdromField = (spec) => ({ type: CHOICE, placeholder: "none", suggest: cdromNames, ...spec });
 
 function createField(name) {
   const { label, suggest, isFlag, hint, createHint } = HARDWARE[name];
@@ -53,9 +53,9 @@ function createField(name) {
 }
 
 export const virtualHardwareFields = () => [
-  discField({ name: "cdroms[1]", label: "Second disc", hint: "Such as drivers." }),
+  cdromField({ name: "cdroms[1]", label: "Second CD-ROM", hint: "Such as drivers." }),
   ...Object.keys(HARDWARE)
-    .filter((name) => name !== "drives") // a disc brings them
+    .filter((name) => name !== "drives") // a CD-ROM brings them
     .map(createField),
   {
     name: "virtual_hardware.seed",
@@ -66,7 +66,7 @@ export const virtualHardwareFields = () => [
 ];
 
 /** The form has a field for each drive, and the API takes a list in which an empty drive is "". */
-export function withDiscList({ cdroms, ...body }) {
+export function withCdromList({ cdroms, ...body }) {
   if (!cdroms) return body;
   const { 0: first = "", 1: second } = cdroms;
   return { ...body, cdroms: second ? [first, second] : [first] };

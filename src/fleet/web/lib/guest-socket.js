@@ -2,7 +2,7 @@
 
 import { refusal, session } from "./api.js";
 
-// The pause is a tenth of the time without a connection: a disc may wait only seconds for a key after a reset.
+// The pause is a tenth of the time without a connection: a CD-ROM may wait only seconds for a key after a reset.
 const PAUSE_MS = { min: 250, max: 1000 };
 const STABLE_MS = 5000; // A shorter connection does not renew the time to wait.
 // The close codes after which a new connection may work. Never 4001: two windows would take the guest in turns.

@@ -44,7 +44,7 @@ function outcome(operation, kind) {
 /** For work, "running" would look like the state of an instance. */
 export const workBadge = (state) => badge(state === "running" ? "in progress" : state);
 
-const medium = ({ kind }) => (kind === "change_disc" ? "disc" : "disk");
+const medium = ({ kind }) => (kind === "change_disc" ? "CD-ROM" : "disk");
 
 function stepText(operation) {
   const step = operation.step?.split(":")[0];

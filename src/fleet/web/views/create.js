@@ -6,7 +6,7 @@ import { previewPlacement, remedies } from "../actions/placement.js";
 import { rateFields } from "../actions/rates.js";
 import { scheduleFields } from "../actions/schedule.js";
 import { shutdownField } from "../actions/shutdown.js";
-import { discField, virtualHardwareFields, withDiscList } from "../actions/virtual-hardware.js";
+import { cdromField, virtualHardwareFields, withCdromList } from "../actions/virtual-hardware.js";
 import { FIXED_ADDRESSES, LIST_KEYS, withFixedNetworks } from "../lib/addresses.js";
 import { get, idempotentPost, session } from "../lib/api.js";
 import { DATA_DISKS } from "../lib/disks.js";
@@ -61,7 +61,12 @@ const fieldGroups = (admin, linked) => ({
       suggest: "/snapshots",
       value: linked.snapshot,
     },
-    discField({ name: "cdroms[0]", label: "Disc", hint: "Without an image, the disk is blank.", value: linked.cdrom }),
+    cdromField({
+      name: "cdroms[0]",
+      label: "CD-ROM",
+      hint: "Without an image, the disk is blank.",
+      value: linked.cdrom,
+    }),
     { name: "cpus", label: "vCPUs", type: INTEGER, value: Number(linked.cpus) || 1, required: true },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: Number(linked.memory_mb) || 1024, required: true },
     { name: "disk_gb", label: "Disk", type: DISK, value: Number(linked.disk_gb) || 1 },
@@ -94,7 +99,7 @@ const fieldGroups = (admin, linked) => ({
       hint: ["One disk per line, at most eight. snapshot=no leaves one out of snapshots. ", poolNames()],
     },
   ],
-  "Discs and devices": virtualHardwareFields(),
+  "CD-ROMs and devices": virtualHardwareFields(),
   "Cloud-init": [
     { name: "user_data", label: "User data", type: DOCUMENT, placeholder: "#cloud-config", hint: "At most 64 KiB." },
   ],
@@ -163,7 +168,7 @@ const fieldGroups = (admin, linked) => ({
   "Metadata as JSON": [{ name: "metadata", label: "Metadata", type: JSON_VALUE, hint: "A JSON object." }],
 });
 
-/** Until the user types a size, the disk follows the chosen image, snapshot or disc. */
+/** Until the user types a size, the disk follows the chosen image, snapshot or CD-ROM. */
 function followSource(form) {
   const disk = form.field("disk_gb");
   let isTyped = false;
@@ -183,7 +188,7 @@ function followSource(form) {
   follow(form.field("cdroms[0]"), "/images", blankDiskFor, isBlank);
 }
 
-const requestOf = (typed) => withFixedNetworks(withDiscList(typed));
+const requestOf = (typed) => withFixedNetworks(withCdromList(typed));
 
 export function createView() {
   const groups = fieldGroups(session.admin, route().query);

@@ -1,6 +1,6 @@
-// The drives of an instance, and their discs.
+// The drives of an instance, and their CD-ROMs.
 
-import { driveActions, startFromDiscButton } from "../actions/cdrom.js";
+import { driveActions, startFromCdromButton } from "../actions/cdrom.js";
 import { el, nodesOf } from "../lib/dom.js";
 import { empty, link, section, table } from "../ui/widgets.js";
 
@@ -8,13 +8,13 @@ const DRIVES = [1, 2];
 
 export function instanceDrives(instance) {
   if (instance.external || instance.origin === "adopted" || instance.state === "deleted") return null;
-  const slots = DRIVES.map((drive) => ({ drive, disc: instance.cdroms[drive - 1] }));
+  const slots = DRIVES.map((drive) => ({ drive, cdrom: instance.cdroms[drive - 1] }));
   const actions = (slot) => nodesOf(driveActions(instance, slot));
   if (!instance.virtual_hardware.drives) return section("Drives", empty("No drives."), actions(slots[0]));
   const list = table(slots, (slot) => slot.drive, {
     Drive: ({ drive }) => el("b", `Drive ${drive}`),
-    Disc: ({ disc }) => (disc ? link(disc, `images/${encodeURIComponent(disc)}`) : "empty"),
+    "CD-ROM": ({ cdrom }) => (cdrom ? link(cdrom, `images/${encodeURIComponent(cdrom)}`) : "empty"),
     Actions: slots.some((slot) => actions(slot).length) && ((slot) => el("div.row", actions(slot))),
   });
-  return section("Drives", list, startFromDiscButton(instance));
+  return section("Drives", list, startFromCdromButton(instance));
 }

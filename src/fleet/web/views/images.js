@@ -8,7 +8,7 @@ import { live } from "../lib/live.js";
 import { pagedList } from "../ui/list.js";
 import { badge, copyable, facts, link, notice, pageHeader, section, table, when } from "../ui/widgets.js";
 
-const FILE_TITLES = { kernel: "Kernel", iso: "Disc" };
+const FILE_TITLES = { kernel: "Kernel", iso: "ISO image" };
 
 const copyBadge = (image) => !image.has_copy && badge("no copy", "warn");
 const minimumDisk = (image) => image.min_disk_gb > 0 && amount(image.min_disk_gb, "disk_gb");

@@ -67,7 +67,7 @@ function tabsOf(instance, operations, { withFigures, nameOfNetwork }) {
 
 function panels(tabs) {
   const chosen = chosenTab(Object.keys(tabs));
-  // An open screen or terminal stays connected while the user changes a disc on another tab.
+  // An open screen or terminal stays connected while the user changes a CD-ROM on another tab.
   const isConnected = Boolean(document.querySelector("main iframe"));
   return Object.entries(tabs)
     .filter(([title]) => title === chosen || (title === "Console" && isConnected))

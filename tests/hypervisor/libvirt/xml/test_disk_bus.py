@@ -22,7 +22,7 @@ from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import take_snapshot
 from tests.servers import wait_until
-from tests.support.guests.cdroms import boot_disc, boot_disk, put_image
+from tests.support.guests.cdroms import boot_cdrom, boot_disk, put_image
 
 pytestmark = pytest.mark.system
 
@@ -135,18 +135,18 @@ def test_added_disk_stays_on_virtio_until_the_bus_changes(nodes, node, installed
 
 
 def test_seed_does_not_take_the_place_of_the_first_drive(nodes, node, installed):
-    installer = put_image("installer", boot_disc("installer"), node.folder)
-    node.driver.create(on("sata", replace(installed, boot=None, discs=(installer,), user_data="#!x"), drives=True))
+    installer = put_image("installer", boot_cdrom("installer"), node.folder)
+    node.driver.create(on("sata", replace(installed, boot=None, cdroms=(installer,), user_data="#!x"), drives=True))
 
     await_boots(node, "installer")
     assert node.driver.user_data(UUID) == "#!x"
 
 
-def test_change_of_a_disc_leaves_the_bus_of_a_running_guest(node, installed):
+def test_change_of_a_cdrom_leaves_the_bus_of_a_running_guest(node, installed):
     node.driver.create(on("virtio", installed, drives=True))
     pending = on("sata", installed, drives=True)
 
-    node.driver.change_disc(pending.with_disc(1, put_image("disc", boot_disc("disc"), node.folder)), 1)
+    node.driver.change_cdrom(pending.with_cdrom(1, put_image("cdrom", boot_cdrom("cdrom"), node.folder)), 1)
 
     node.driver.grow_disk(UUID, ROOT, 2)
     assert not node.driver.put_virtual_hardware(pending)

@@ -17,9 +17,9 @@ from tests.hypervisor.single_guest import EMPTY
 
 AMD64 = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=64)
 ARM64 = replace(AMD64, arch=AARCH64, machine="virt", has_virtio_video=True)
-DISC = Path("/images/a.iso")
+CDROM = Path("/images/a.iso")
 ROOT_DISK = DefinedDisk(volume=Volume.of_file(Path("/disk.raw")))
-FILES = GuestFiles(disks=(ROOT_DISK,), seed=Path("/seed"), console=Path("/log"), discs=(None, DISC))
+FILES = GuestFiles(disks=(ROOT_DISK,), seed=Path("/seed"), console=Path("/log"), cdroms=(None, CDROM))
 
 
 def defined(host, **hardware):
@@ -39,10 +39,10 @@ def test_controllers_take_no_port_from_the_data_disks(host, bus):
     assert ports(domain) == ports(defined(host)) + 1  # for USB on amd64, and for SCSI on arm64
 
 
-def test_disc_is_a_file_of_the_domain_but_no_disk():
+def test_cdrom_is_a_file_of_the_domain_but_no_disk():
     definition = read_definition(ET.tostring(defined(AMD64, drives=True, seed=False), encoding="unicode"))
 
-    assert definition.files == {DISC, Path("/disk.raw")}
+    assert definition.files == {CDROM, Path("/disk.raw")}
     assert definition.disk_sources == ("/disk.raw",)
     assert [disk.target for disk in definition.disks] == ["vda"]
 

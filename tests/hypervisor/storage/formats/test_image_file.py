@@ -72,7 +72,7 @@ def test_unusable_file_is_named_with_problem(content: bytes, problem: str) -> No
     assert str(refused.value).startswith("x.img ")
 
 
-def test_hybrid_disc_is_an_iso_only_as_a_new_image() -> None:
+def test_hybrid_cdrom_is_an_iso_only_as_a_new_image() -> None:
     hybrid = (raw()[:0x8000] + b"\1CD001").ljust(len(raw()), b"\0")
 
     assert facts(hybrid).format is ImageFormat.RAW

@@ -1,4 +1,4 @@
-"""Discs from their routes to a simulated node. `tests/overlap` has the changes that other work interrupts."""
+"""CD-ROMs from their routes to a simulated node. `tests/overlap` has the changes that other work interrupts."""
 
 import pytest
 
@@ -45,10 +45,10 @@ def finish(site, method, path, **body):
     return operations.get(site.db, accepted["operation_id"])
 
 
-def discs(site):
+def cdroms(site):
     """Return those of the ledger, and those of the domain."""
     instance = instances.get(site.db, site.uuid)
-    return list(instance.cdroms), read_state(site.drivers[instance.node].path).discs.get(site.uuid)
+    return list(instance.cdroms), read_state(site.drivers[instance.node].path).cdroms.get(site.uuid)
 
 
 def test_guest_without_drives_gets_them_at_its_reboot(plain):
@@ -58,17 +58,17 @@ def test_guest_without_drives_gets_them_at_its_reboot(plain):
     work(plain)
 
     assert operations.get(plain.db, accepted["operation_id"]).step == "next_start"
-    assert discs(plain) == (["", "drivers"], None)
+    assert cdroms(plain) == (["", "drivers"], None)
     assert plain.call("GET", "", 200)["virtual_hardware"]["drives"]
     finish(plain, "POST", "/reboot")
-    assert discs(plain) == (["", "drivers"], ["", "drivers"])
+    assert cdroms(plain) == (["", "drivers"], ["", "drivers"])
 
 
-def test_running_guest_changes_its_discs_at_once(site):
+def test_running_guest_changes_its_cdroms_at_once(site):
     assert finish(site, "PUT", "/cdroms/2", image="drivers").step == ""
     finish(site, "DELETE", "/cdroms/1")
 
-    assert discs(site) == (["", "drivers"], ["", "drivers"])
+    assert cdroms(site) == (["", "drivers"], ["", "drivers"])
     assert site.drivers["small"].read_record(site.uuid).request["cdroms"] == ["", "drivers"]
     assert images.remove(site.db, "installer")
 
@@ -81,7 +81,7 @@ def test_sleeping_guest_wakes_for_the_change(site):
     finish(site, "PUT", "/cdroms/1", image="drivers")
 
     assert instances.get(site.db, site.uuid).shown_state == "running"
-    assert discs(site) == (["drivers"], ["drivers"])
+    assert cdroms(site) == (["drivers"], ["drivers"])
 
 
 def test_eject_gives_no_guest_drives(plain):
@@ -100,32 +100,32 @@ def test_invalid_insert_changes_nothing(plain, drive, image, problem):
     assert operations.unfinished(plain.db, plain.uuid) == []
 
 
-def test_failed_insert_keeps_the_old_disc_and_frees_the_new_one(site):
+def test_failed_insert_keeps_the_old_cdrom_and_frees_the_new_one(site):
     with without_downloads():
         failed = finish(site, "PUT", "/cdroms/1", image="drivers")
 
     assert (failed.state, failed.error) == ("failed", "it is not there any more")
-    assert discs(site) == (["installer"], ["installer"])
+    assert cdroms(site) == (["installer"], ["installer"])
     assert images.remove(site.db, "drivers")
 
 
-def test_missing_disc_fails_the_boot_from_it_but_no_other_start(site):
+def test_missing_cdrom_fails_the_boot_from_it_but_no_other_start(site):
     finish(site, "POST", "/stop")
 
     with without_downloads():
         assert finish(site, "POST", "/start", boot="cdrom").state == "failed"
-        assert discs(site) == (["installer"], ["installer"])
+        assert cdroms(site) == (["installer"], ["installer"])
         assert finish(site, "POST", "/start").state == "done"
 
-    assert discs(site) == ([], [])
+    assert cdroms(site) == ([], [])
     assert len(history(site.db, site.uuid, MISSING)) == 1
 
 
-def test_boot_from_the_disc_needs_a_stopped_guest_with_a_disc(site):
+def test_boot_from_the_cdrom_needs_a_stopped_guest_with_a_cdrom(site):
     assert "only a stopped instance" in site.call("POST", "/start", 409, boot="cdrom")["detail"]
     site.call("POST", "/stop")
     site.call("DELETE", "/cdroms/1")
-    assert "no disc in drive 1" in site.call("POST", "/start", 409, boot="cdrom")["detail"]
+    assert "no CD-ROM in drive 1" in site.call("POST", "/start", 409, boot="cdrom")["detail"]
     site.call("PUT", "/cdroms/1", image="drivers")
 
     accepted = site.call("POST", "/start", boot="cdrom")
@@ -135,7 +135,7 @@ def test_boot_from_the_disc_needs_a_stopped_guest_with_a_disc(site):
     assert operations.get(site.db, accepted["operation_id"]).state == "done"
 
 
-def test_boot_from_the_disc_fails_if_the_stop_before_it_was_cancelled(site):
+def test_boot_from_the_cdrom_fails_if_the_stop_before_it_was_cancelled(site):
     stop = site.call("POST", "/stop")
     start = site.call("POST", "/start", boot="cdrom")
     cancel(site.ctx, operations.get(site.db, stop["operation_id"]))

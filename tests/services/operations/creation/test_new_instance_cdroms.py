@@ -1,4 +1,4 @@
-"""A create with a disc: what follows from it, where it is placed, and what is refused."""
+"""A create with a CD-ROM: what follows from it, where it is placed, and what is refused."""
 
 import pytest
 
@@ -62,7 +62,7 @@ def test_what_a_request_leaves_out_follows_from_what_it_boots(ctx):
 
         request = stored(ctx, made).request
         assert (request.get("virtual_hardware"), request.get("cdroms"), made.warnings) == (hardware, cdroms, ())
-        assert [disc.name if disc else "" for disc in images.in_drives(ctx.database, made.uuid)] == (cdroms or [])
+        assert [cdrom.name if cdrom else "" for cdrom in images.in_drives(ctx.database, made.uuid)] == (cdroms or [])
 
 
 def test_invalid_request_names_its_field_and_changes_nothing(ctx):
@@ -101,7 +101,7 @@ def test_redirected_create_keeps_its_needs(ctx):
     assert redirected(ctx.database, ctx, made) == "uefi"
 
 
-def test_batch_and_group_hold_the_disc_for_each_instance(ctx):
+def test_batch_and_group_hold_the_cdrom_for_each_instance(ctx):
     bodies = (BOX, BOX | {"cdroms": ["modern"]}, {"image": "debian"}, {"image": "installer"})
     creates = [WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | body), None) for body in bodies]
 
@@ -115,7 +115,7 @@ def test_batch_and_group_hold_the_disc_for_each_instance(ctx):
     assert len(rows(ctx.database, "SELECT 1 FROM instance_discs")) == 4
 
 
-def test_waiting_create_holds_its_disc(ctx, monkeypatch):
+def test_waiting_create_holds_its_cdrom(ctx, monkeypatch):
     monkeypatch.setattr("fleet.services.operations.creation.wait_queue.SLICE_SECONDS", 600)
     node(ctx.database, ctx, "full", {"rack": "1"}, max_instances=1)
     in_rack = {"placement": {"labels": {"rack": "1"}}}
@@ -154,11 +154,11 @@ def test_tablet_can_be_added_and_taken_away(ctx):
     assert "virtual_hardware" not in update(ctx, made, tablet=False, drives=False).instance.request
 
 
-def test_drives_stay_with_a_disc_or_a_blank_disk(ctx):
+def test_drives_stay_with_a_cdrom_or_a_blank_disk(ctx):
     blank = created(ctx, BOX, cdroms=[""])
     with pytest.raises(InvalidRequest, match="without an image keeps its drives"):
         update(ctx, blank, drives=False)
-    with pytest.raises(InvalidRequest, match="eject its discs first"):
+    with pytest.raises(InvalidRequest, match="eject its CD-ROMs first"):
         update(ctx, created(ctx, image="debian", cdroms=["installer"]), drives=False)
 
     update(ctx, blank, tablet=False)

@@ -15,8 +15,8 @@ from tests.support.storage.iso_files import add_iso
 WINDOWS = {"os": "windows", "clock": "Europe/Berlin"}
 EMULATED = {"disk_bus": "sata", "nic_model": "e1000e", "seed": False, "tablet": True}
 DEBIAN = {"image": "debian"}
-UEFI_DISC = {"cdroms": ["modern"], "disk_gb": 20}
-BIOS_DISC = {"cdroms": ["installer"], "disk_gb": 20}
+UEFI_CDROM = {"cdroms": ["modern"], "disk_gb": 20}
+BIOS_CDROM = {"cdroms": ["installer"], "disk_gb": 20}
 
 
 def host(ctx, name, **abilities):
@@ -54,11 +54,11 @@ def test_system_fills_in_only_what_the_request_leaves_out(ctx):
             {"os": "windows", "clock": "UTC", "disk_bus": "virtio", "nic_model": "virtio", "seed": True},
             {"os": "windows", "tablet": True},
         ),
-        (UEFI_DISC, WINDOWS, installed | {"firmware": "secure", "tpm": True}),
-        (UEFI_DISC, WINDOWS | {"firmware": "uefi"}, installed | {"firmware": "uefi", "tpm": True}),
-        (UEFI_DISC, WINDOWS | {"tpm": False}, installed | {"firmware": "secure"}),
-        (UEFI_DISC, WINDOWS | {"firmware": "bios"}, installed | {"firmware": "bios"}),
-        (BIOS_DISC, WINDOWS, installed | {"firmware": "bios"}),
+        (UEFI_CDROM, WINDOWS, installed | {"firmware": "secure", "tpm": True}),
+        (UEFI_CDROM, WINDOWS | {"firmware": "uefi"}, installed | {"firmware": "uefi", "tpm": True}),
+        (UEFI_CDROM, WINDOWS | {"tpm": False}, installed | {"firmware": "secure"}),
+        (UEFI_CDROM, WINDOWS | {"firmware": "bios"}, installed | {"firmware": "bios"}),
+        (BIOS_CDROM, WINDOWS, installed | {"firmware": "bios"}),
     ):
         made = created(ctx, body, virtual_hardware=given)
         assert stored(ctx, made).request.get("virtual_hardware") == expected
@@ -85,7 +85,7 @@ def test_refusal_says_what_the_nodes_lack(ctx):
         ([Feature.UEFI], "1 without a feature that it needs"),
     ):
         offer(ctx, "a", "lan", features=without(*lacking))
-        refusal = refused(create(ctx, UEFI_DISC, virtual_hardware=WINDOWS))
+        refusal = refused(create(ctx, UEFI_CDROM, virtual_hardware=WINDOWS))
         assert words in ruled_out(refusal.counts)
         assert words in refusal.detail
 

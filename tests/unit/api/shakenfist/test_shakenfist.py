@@ -26,7 +26,7 @@ from tests.hypervisor.image_files import qcow2
 from tests.support.api.api_client import ADMIN, client_for
 from tests.support.api.served import METRICS
 from tests.support.databases.quick_schema import migrate_quickly
-from tests.support.guests.cdroms import boot_disc
+from tests.support.guests.cdroms import boot_cdrom
 from tests.support.ledger.fleet_setup import execute
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -141,8 +141,8 @@ CLOUD = {"firmware": None, "seed": True, "tablet": False, "drives": True}
 @pytest.fixture
 def with_images(api, tmp_path):
     for name, content in {
-        "installer": boot_disc("installer"),
-        "drivers": boot_disc("drivers"),
+        "installer": boot_cdrom("installer"),
+        "drivers": boot_cdrom("drivers"),
         "disk-image": qcow2(),
     }.items():
         (tmp_path / name).write_bytes(content)
@@ -161,9 +161,9 @@ def with_images(api, tmp_path):
         ({"disk": [DISK | BLANK, {"type": "cdrom"}, INSTALLER]}, ["", "installer"], CLOUD),
         ({"disk": [DISK | BLANK, {"type": "cdrom"}], "configdrive": "none"}, [], CLOUD | {"seed": False}),
     ],
-    ids=["typed", "by content", "uefi", "user data", "two discs", "second drive", "empty drive"],
+    ids=["typed", "by content", "uefi", "user data", "two CD-ROMs", "second drive", "empty drive"],
 )
-def test_cdroms_become_discs_and_read_back_as_sent(api, fields, cdroms, hardware):
+def test_cdroms_become_cdroms_and_read_back_as_sent(api, fields, cdroms, hardware):
     disks = [*fields["disk"], {"size": 3}]
     uuid = api.create(**fields | {"disk": disks})["uuid"]
 
@@ -192,7 +192,7 @@ def test_cdrom_that_fleet_cannot_attach_is_refused_with_the_cause(api):
 
 
 @pytest.mark.usefixtures("with_images")
-def test_instance_of_fleet_shows_its_discs_as_cdroms(api):
+def test_instance_of_fleet_shows_its_cdroms_as_cdroms(api):
     api.ok("POST", "/instances", NATIVE | {"cdroms": ["installer"], "virtual_hardware": {"firmware": "uefi"}})
 
     shown = api.ok("GET", "/sf/instances/native")

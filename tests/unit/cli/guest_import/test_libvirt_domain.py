@@ -21,7 +21,7 @@ def test_guest_is_read() -> None:
         ("vda", "virtio", DiskFile(Path("/dev/vg/data"), "raw")),
     ]
     assert guest.cards == (GuestCard(key="net0", model="e1000e", mac="52:54:00:aa:00:01", network="br0", vlan=20),)
-    assert "sdb: the disc '/isos/debian.iso'" in guest.dropped
+    assert "sdb: the CD-ROM '/isos/debian.iso'" in guest.dropped
 
 
 @pytest.mark.parametrize(("template", "firmware"), [("OVMF_VARS_4M.fd", "uefi"), ("OVMF_VARS_4M.ms.fd", "secure")])

@@ -25,7 +25,7 @@ def test_guest_is_read(conf: Path) -> None:
         ("scsi0", "virtio-scsi", 1536 * GIB),
     ]
     assert guest.cards == (GuestCard(key="net0", model="virtio", mac="bc:24:11:aa:00:01", network="vmbr0", vlan=20),)
-    assert guest.dropped == ("ide2: the disc 'local:iso/debian.iso'", "net0: the rules of Proxmox's firewall")
+    assert guest.dropped == ("ide2: the CD-ROM 'local:iso/debian.iso'", "net0: the rules of Proxmox's firewall")
     assert "has no pvesm to find it; --disk-file scsi1=PATH" in root_problem(guest)
 
 

@@ -25,7 +25,7 @@ def test_guest_is_read(vmx: Path) -> None:
     assert guest.disks[0].data == DiskFile(vmx.with_name("Büro web.vmdk"))
     assert guest.cards == (GuestCard(key="ethernet0", model="vmxnet3", mac="00:50:56:aa:00:01", network="VM Network"),)
     assert guest.dropped == (
-        "sata0:0: the disc '/isos/debian.iso'",
+        "sata0:0: the CD-ROM '/isos/debian.iso'",
         "sound: a sound card",
         "uuid.bios: the SMBIOS UUID",
     )

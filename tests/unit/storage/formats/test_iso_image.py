@@ -47,7 +47,7 @@ def test_boot_catalog_tells_architecture_and_firmware(options, arch, uefi_only):
 
 
 @pytest.mark.parametrize("make", [iso, only_udf])
-def test_disc_with_only_data_gets_a_warning(make):
+def test_cdrom_with_only_data_gets_a_warning(make):
     found = facts(make())
 
     assert (found, found.proves_length) == (Facts(ImageFormat.ISO), True)
@@ -56,7 +56,7 @@ def test_disc_with_only_data_gets_a_warning(make):
 
 @pytest.mark.parametrize("length", [16 * BLOCK + 6, HEAD_BYTES, -2 * BLOCK])
 @pytest.mark.parametrize("make", [lambda: iso(data=LARGE), lambda: iso(bios=True, hybrid=True), only_udf])
-def test_truncated_disc_is_refused(make, length):
+def test_truncated_cdrom_is_refused(make, length):
     content = make()[:length]
 
     with pytest.raises(BadImage, match="is truncated"):
@@ -72,7 +72,7 @@ def test_head_of_a_download_shows_a_truncation():
         read_new_facts(head, "x", len(content) - 1, head_only=True)
 
 
-def test_compressed_disc_names_its_remedy():
+def test_compressed_cdrom_names_its_remedy():
     with pytest.raises(BadImage, match="unpack it first, with: gunzip"):
         facts(gzip.compress(iso()))
 

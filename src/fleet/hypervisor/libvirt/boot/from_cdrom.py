@@ -19,7 +19,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, destroy
-from fleet.hypervisor.libvirt.xml.virtual_hardware import disc_in, drive_alias, drive_in
+from fleet.hypervisor.libvirt.xml.virtual_hardware import cdrom_in, drive_alias, drive_in
 from fleet.model.driver_errors import HypervisorError, refused
 
 # libvirt counts the boot order from 1, which is the disk.
@@ -38,7 +38,7 @@ def boot(link: LibvirtConnection, domain: Any) -> None:
     try:
         if not domain.isActive():
             launch.boot(link, domain, paused=True)
-        _require_disc(domain)
+        _require_cdrom(domain)
         _set_boot_index(link, domain, BEFORE_DISK)
         domain.reset()
         _set_boot_index(link, domain, BEHIND_DISK)
@@ -49,14 +49,14 @@ def boot(link: LibvirtConnection, domain: Any) -> None:
         raise
 
 
-def _require_disc(domain: Any) -> None:
+def _require_cdrom(domain: Any) -> None:
     """Only the live definition shows that libvirt has dropped a missing file."""
     live = ET.fromstring(domain.XMLDesc(0))  # noqa: S314 - libvirt wrote it
     if live.find("os/kernel") is not None:
-        raise refused("the guest boots the kernel of its image directly, so it cannot boot from a disc")
+        raise refused("the guest boots the kernel of its image directly, so it cannot boot from a CD-ROM")
     drive = drive_in(live, 1)
-    if drive is None or disc_in(drive) is None:
-        raise refused("the guest has no disc in drive 1")
+    if drive is None or cdrom_in(drive) is None:
+        raise refused("the guest has no CD-ROM in drive 1")
 
 
 def _set_boot_index(link: LibvirtConnection, domain: Any, index: int) -> None:

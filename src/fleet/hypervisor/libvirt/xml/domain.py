@@ -44,7 +44,7 @@ from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import EXACT_REVISION, revision_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
-from fleet.hypervisor.libvirt.xml.virtual_hardware import Discs, put_virtual_hardware
+from fleet.hypervisor.libvirt.xml.virtual_hardware import CdromFiles, put_virtual_hardware
 from fleet.model.board import BOARD_VERSION
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.domain_spec import DomainSpec
@@ -68,7 +68,7 @@ class GuestFiles:
     kernel: Path | None = None  # None: boot from the disk
     initrd: Path | None = None
     uefi: UefiFiles | None = None  # None: BIOS
-    discs: Discs = ()
+    cdroms: CdromFiles = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,7 +152,7 @@ def domain_xml(
         add(devices, "panic", model=host.panic_model)
     _add_devices(devices, spec, files, networks)
     add_display(devices, host)
-    put_virtual_hardware(domain, spec.virtual_hardware, files.discs, host)
+    put_virtual_hardware(domain, spec.virtual_hardware, files.cdroms, host)
     put_guest_devices(domain, spec.virtual_hardware, host, spec.virtio_disks)
     if spec.board_version >= BOARD_VERSION:
         put_newest_board(domain, host)

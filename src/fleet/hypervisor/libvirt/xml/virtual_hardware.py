@@ -16,7 +16,7 @@ from fleet.model.virtual_hardware import VirtualHardware
 DRIVE_TARGETS: Final = ("sde", "sdf")  # the last two of a SATA controller's six ports; the others stay free for disks
 _TABLET_ALIAS: Final = "ua-fleet-tablet"
 
-Discs = Sequence[Path | None]  # by drive, from drive 1 on; a drive beyond the end is empty
+CdromFiles = Sequence[Path | None]  # by drive, from drive 1 on; a drive beyond the end is empty
 
 
 class ColdDevices(NamedTuple):
@@ -39,12 +39,12 @@ def drive_in(domain: ET.Element, drive: int) -> ET.Element | None:
     return _device(domain, drive_alias(drive))
 
 
-def disc_in(drive: ET.Element) -> Path | None:
+def cdrom_in(drive: ET.Element) -> Path | None:
     source = drive.find("source[@file]")
     return None if source is None else Path(source.attrib["file"])
 
 
-def put_virtual_hardware(domain: ET.Element, wanted: VirtualHardware, discs: Discs, host: Host) -> None:
+def put_virtual_hardware(domain: ET.Element, wanted: VirtualHardware, cdroms: CdromFiles, host: Host) -> None:
     """Complete a new definition, or update a stored one. A device that stays keeps its address."""
     [devices] = domain.findall("devices")
     present = cold_devices_in(domain)
@@ -57,25 +57,25 @@ def put_virtual_hardware(domain: ET.Element, wanted: VirtualHardware, discs: Dis
     if present.drives and not wanted.drives:
         _remove_drives(domain, devices)
     put_tpm(domain, wanted=wanted.tpm)
-    disc_by_drive = dict(enumerate(discs, start=1))
+    cdrom_by_drive = dict(enumerate(cdroms, start=1))
     for number in range(1, len(DRIVE_TARGETS) + 1):
         drive = drive_in(domain, number)
-        if drive is not None and disc_in(drive) != disc_by_drive.get(number):
-            set_disc(drive, disc_by_drive.get(number), host)
+        if drive is not None and cdrom_in(drive) != cdrom_by_drive.get(number):
+            set_cdrom(drive, cdrom_by_drive.get(number), host)
 
 
-def set_disc(drive: ET.Element, disc: Path | None, host: Host) -> None:
+def set_cdrom(drive: ET.Element, cdrom: Path | None, host: Host) -> None:
     """The tray is closed afterwards."""
     remove(drive, "source", "backingStore", "driver")
     add(drive, "driver", name="qemu", type="raw")
     [target] = drive.findall("target")
     target.attrib.pop("tray", None)
-    if disc is None:
+    if cdrom is None:
         return
     # Without the policy, a missing file would fail every start, wake-up and migration of the guest.
-    source = add(drive, "source", file=str(disc), startupPolicy="optional")
+    source = add(drive, "source", file=str(cdrom), startupPolicy="optional")
     if host.qemu_user is not None:
-        # libvirt would hand the file to QEMU's user, and one guest's QEMU could then change the disc of all.
+        # libvirt would hand the file to QEMU's user, and one guest's QEMU could then change the CD-ROM of all.
         add(source, "seclabel", model="dac", relabel="no")
 
 
@@ -98,7 +98,7 @@ def _add_drives(domain: ET.Element, devices: ET.Element, host: Host) -> None:
         add(drive, "target", dev=target, bus=bus)
         add(drive, "readonly")
         add(drive, "alias", name=drive_alias(number))
-        set_disc(drive, None, host)
+        set_cdrom(drive, None, host)
     # The firmware passes over a blank disk. So an installer starts, and its reboot reaches the installed system.
     for system in domain.iterfind("os[boot]"):
         if system.find("boot[@dev='cdrom']") is None:

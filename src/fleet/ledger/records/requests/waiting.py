@@ -80,7 +80,7 @@ def enqueue(
             )
             raise RateLimited(problem, retry_after_seconds=RETRY_AFTER_SECONDS)
         instances.insert(conn, new, None, decision_id)
-        for hold in new.disc_holds:
+        for hold in new.cdrom_holds:
             if not cdroms.HOLD.run(conn, asdict(hold)).rowcount:
                 raise NoSuch("image")
         last_place_us = LAST_PLACE.scalar(conn, uuid=new.uuid)

@@ -1,15 +1,16 @@
-"""Inserting or ejecting a disc: the request, and the reports of the node.
+"""Inserting or ejecting a CD-ROM: the request, and the reports of the node.
 
-| step            | what happens                                                   | after a cancel         |
-|-----------------|----------------------------------------------------------------|------------------------|
-| request         | the new ISO can no longer be removed                           | nothing has changed    |
-| on the node     | a sleeping guest wakes; the ISO is downloaded                  | the drive is unchanged |
-| `disc.changing` |                                                                | it goes on             |
-| on the node     | the drive of the running guest, and the stored definition      | it goes on             |
-| `disc.done`     | the ledger has the new disc, and drives; the old ISO is free   |                        |
+| step             | what happens                                                   | after a cancel         |
+|------------------|----------------------------------------------------------------|------------------------|
+| request          | the new ISO can no longer be removed                           | nothing has changed    |
+| on the node      | a sleeping guest wakes; the ISO is downloaded                  | the drive is unchanged |
+| `cdrom.changing` |                                                                | it goes on             |
+| on the node      | the drive of the running guest, and the stored definition      | it goes on             |
+| `cdrom.done`     | the ledger has the new CD-ROM, and drives; the old ISO is free |                        |
 
 - The worker dies: the next attempt repeats the node's steps.
-- It fails, or a fence ends it: the ledger keeps the old disc, and each boot gives the guest the discs of the ledger.
+- It fails, or a fence ends it: the ledger keeps the old CD-ROM, and each boot gives the guest the CD-ROMs of the
+  ledger.
 - A forced stop or a hard reboot acts as a cancel.
 """
 
@@ -28,8 +29,8 @@ from fleet.model.image import Image
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
-from fleet.model.operation_params import DiscParams
-from fleet.model.virtual_hardware import with_disc
+from fleet.model.operation_params import CdromParams
+from fleet.model.virtual_hardware import with_cdrom
 from fleet.services.base.context import Context
 from fleet.services.images import cdroms as iso_images
 from fleet.services.operations.acceptance import read_situation, require_accepted
@@ -50,22 +51,22 @@ from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, Accept
 from fleet.services.operations.obstacles import Situation, When
 
 KIND: Final = OperationKind.CHANGE_DISC
-NO_DRIVES: Final = "the guest has no drives yet; it gets them, with this disc, at its next start or reboot"
+NO_DRIVES: Final = "the guest has no drives yet; it gets them, with this CD-ROM, at its next start or reboot"
 
 
 # The request
 
 
-def change_disc(
+def change_cdrom(
     ctx: Context, uuid: str, namespace: str | None, drive: int, image_name: str | None, *, by: str = ""
 ) -> AcceptedRequest:
-    """Without an image, eject. The disc that a drive has already is inserted again: the guest may have ejected it."""
+    """Without an image, eject. The CD-ROM that a drive has already is inserted again: the guest may have ejected it."""
     for _ in range(TRIES_MAX):
         situation = read_situation(ctx.database, uuid, namespace)
         instance = situation.instance
         require_accepted(KIND, situation, When.SOON)
         image = None if image_name is None else iso_images.find(ctx.database, image_name, "image")
-        params = DiscParams(drive=drive, image_id=image.id if image else None)
+        params = CdromParams(drive=drive, image_id=image.id if image else None)
         settled = _settled(situation, params)
         if settled is not None:
             return settled
@@ -88,26 +89,26 @@ def change_disc(
         )
         if image is not None:
             hold = cdroms.Hold(instance_uuid=uuid, drive=drive, image_id=image.id, operation_uuid=operation.uuid)
-            plan = replace(plan, discs=(hold,))
-        if submit(ctx, plan, "api_after_disc_commit_before_wake"):
+            plan = replace(plan, cdroms=(hold,))
+        if submit(ctx, plan, "api_after_cdrom_commit_before_wake"):
             must_wait = image is not None and not instance.is_off and not instance.virtual_hardware.drives
             return AcceptedRequest(uuid, instance.shown_state, operation.uuid, (NO_DRIVES,) if must_wait else ())
     raise Conflict(CONTENDED)
 
 
-def _settled(situation: Situation, wanted: DiscParams) -> AcceptedRequest | None:
+def _settled(situation: Situation, wanted: CdromParams) -> AcceptedRequest | None:
     """Return the answer to a request that needs no new operation."""
     instance = situation.instance
     changes = [earlier for earlier in situation.queue if earlier.kind is KIND]
-    of_drive = [earlier for earlier in changes if DiscParams.of(earlier.params).drive == wanted.drive]
+    of_drive = [earlier for earlier in changes if CdromParams.of(earlier.params).drive == wanted.drive]
     if of_drive:
         last = of_drive[-1]
-        is_same = DiscParams.of(last.params) == wanted and last.cancel_requested_at is None
+        is_same = CdromParams.of(last.params) == wanted and last.cancel_requested_at is None
         return AcceptedRequest(instance.uuid, instance.shown_state, last.uuid) if is_same else None
-    # A running guest may have a disc that the ledger lacks, after an insert that ended without a report.
-    is_empty = with_disc(instance.cdroms, wanted.drive, "") == list(instance.cdroms)
-    has_no_disc = is_empty and (instance.is_off or instance.sleeping or not instance.virtual_hardware.drives)
-    if wanted.image_id is None and has_no_disc:
+    # A running guest may have a CD-ROM that the ledger lacks, after an insert that ended without a report.
+    is_empty = with_cdrom(instance.cdroms, wanted.drive, "") == list(instance.cdroms)
+    has_no_cdrom = is_empty and (instance.is_off or instance.sleeping or not instance.virtual_hardware.drives)
+    if wanted.image_id is None and has_no_cdrom:
         return AcceptedRequest(instance.uuid, instance.shown_state, None)
     return None
 
@@ -116,14 +117,14 @@ def _settled(situation: Situation, wanted: DiscParams) -> AcceptedRequest | None
 
 
 @dataclass(frozen=True, slots=True)
-class DiscJob:
+class CdromJob:
     spec: DomainSpec  # as it is afterwards
     sleeping: bool
     equipment: Equipment | None  # of a sleeping guest
 
 
-@operation_call("disc.begin", KIND)
-def begin(operation: HeldOperation) -> DiscJob | WorkResult:
+@operation_call("cdrom.begin", KIND)
+def begin(operation: HeldOperation) -> CdromJob | WorkResult:
     is_blocked = operation.is_blocked()
     instance = operation.instance()  # read second, to see the result of an operation that has just ended
     if instance is None or instance.state in GONE:
@@ -137,8 +138,8 @@ def begin(operation: HeldOperation) -> DiscJob | WorkResult:
     request["virtual_hardware"] = {**request.get("virtual_hardware", {}), "drives": True}
     with_drives = replace(instance, request=request, image_id=None)
     spec = definition_of(operation, with_drives, user_data="", ssh_keys=()).require()
-    return DiscJob(
-        spec=spec.with_disc(DiscParams.of(operation.leased.params).drive, _new_disc(operation)),
+    return CdromJob(
+        spec=spec.with_cdrom(CdromParams.of(operation.leased.params).drive, _new_cdrom(operation)),
         sleeping=instance.sleeping,
         equipment=equipment_of(operation, instance) if instance.sleeping else None,
     )
@@ -159,12 +160,12 @@ def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption 
     return None
 
 
-def _new_disc(operation: HeldOperation) -> Image | None:
-    image_id = DiscParams.of(operation.leased.params).image_id
+def _new_cdrom(operation: HeldOperation) -> Image | None:
+    image_id = CdromParams.of(operation.leased.params).image_id
     return None if image_id is None else images.by_id(operation.db, image_id)
 
 
-@operation_call("disc.changing", KIND)
+@operation_call("cdrom.changing", KIND)
 def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | None:
     """Record that the drive may change from now on. None: the worker goes ahead."""
     operation.require_charge()
@@ -175,27 +176,27 @@ def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | No
     return None
 
 
-@operation_call("disc.done", KIND)
+@operation_call("cdrom.done", KIND)
 def done(operation: HeldOperation, *, needs_restart: bool = False) -> WorkResult:
-    drive = DiscParams.of(operation.leased.params).drive
-    disc = _new_disc(operation)
-    loaded = cdroms.Loaded(instance_uuid=operation.instance_uuid, drive=drive, image_id=disc.id if disc else None)
-    if disc is None:
+    drive = CdromParams.of(operation.leased.params).drive
+    cdrom = _new_cdrom(operation)
+    loaded = cdroms.Loaded(instance_uuid=operation.instance_uuid, drive=drive, image_id=cdrom.id if cdrom else None)
+    if cdrom is None:
         event = operation.event("disc ejected", drive=drive)
     elif needs_restart:
-        event = operation.event("disc inserted for the next start", drive=drive, image=disc.name)
+        event = operation.event("disc inserted for the next start", drive=drive, image=cdrom.name)
     else:
-        event = operation.event("disc inserted", drive=drive, image=disc.name)
+        event = operation.event("disc inserted", drive=drive, image=cdrom.name)
 
     def settle(instance: InstanceView) -> WorkResult:
-        names = with_disc(instance.cdroms, drive, disc.name if disc else "")
+        names = with_cdrom(instance.cdroms, drive, cdrom.name if cdrom else "")
         change = InstanceChange(uuid=instance.uuid, revision=instance.revision, cdroms=names)
-        plan = Plan(changes=(change,), discs=(loaded,), events=(event,))
-        return operation.settle(plan, step=NEXT_START if needs_restart and disc else "")
+        plan = Plan(changes=(change,), cdroms=(loaded,), events=(event,))
+        return operation.settle(plan, step=NEXT_START if needs_restart and cdrom else "")
 
     return end_as_read(operation, settle)
 
 
-@operation_call("disc.failed", KIND)
+@operation_call("cdrom.failed", KIND)
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
     return operation.end(*(interruption_of(operation) or Interruption(OperationState.FAILED, error)))

@@ -235,7 +235,7 @@ def redirect(
         return Plan(charge=charge, guards=to.guards, changes=changes, decision=to.decision, events=events)
 
     applicant = Applicant(
-        request=PlacementRequest.model_validate(body).with_discs(images.in_drives(ctx.database, instance.uuid)),
+        request=PlacementRequest.model_validate(body).with_cdroms(images.in_drives(ctx.database, instance.uuid)),
         instance_uuid=instance.uuid,
         decision_id=ctx.new_uuid(),
         excluded=decisions.placed_on(ctx.database, instance.uuid) | {leased.node_id},

@@ -116,7 +116,7 @@ def fork(
             update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(source.data_disks)}
         )
         if source.cdroms:  # a rebuilt ledger may lack an ISO that the source names
-            names = [disc.name if disc else "" for disc in images.in_drives(ctx.database, source.uuid)]
+            names = [cdrom.name if cdrom else "" for cdrom in images.in_drives(ctx.database, source.uuid)]
             reserved = reserved.model_copy(update={"cdroms": names})
         reserved = _with_limits(ctx, source, reserved)
         _require_open_default(ctx, source)

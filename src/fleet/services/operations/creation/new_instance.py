@@ -52,7 +52,7 @@ from fleet.services.scheduling.place import Placed, Refusal, place
 NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
 NO_SEED: Final = "without a seed, the guest does not learn its addresses; set them by hand (`fleet instance show`)"
-_JUST_DELETED: Final = {"snapshot": "snapshot", "disc": "image"}  # by the kind of row that a plan has missed
+_JUST_DELETED: Final = {"snapshot": "snapshot", "cdrom": "image"}  # by the kind of row that a plan has missed
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +204,7 @@ def with_ids(
         shakenfist_request=shakenfist_request,
         descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
         disk_ids=history.ids_after_create(ctx.database, uuid, request),
-        disc_ids=cdroms.ids_by_drive(in_drives),
+        cdrom_ids=cdroms.ids_by_drive(in_drives),
     )
     operation_id = "" if request.external else ctx.new_uuid()
     placement = placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request), **further)
@@ -252,7 +252,7 @@ def placement_request(
 ) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
     placement = PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
-    return placement.with_discs(in_drives) if in_drives else placement
+    return placement.with_cdroms(in_drives) if in_drives else placement
 
 
 def preview_request(ctx: Context, namespace: str, request: InstanceRequest, image: Image | None) -> PlacementRequest:

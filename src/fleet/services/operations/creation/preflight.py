@@ -59,7 +59,7 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     spec = job.definition.spec
     if spec is None or leased.attempts > leased.attempts_max:
         return False
-    if begins_blank(spec.request):  # it is marked only when the node has its discs; see `agent/create.py`
+    if begins_blank(spec.request):  # it is marked only when the node has its CD-ROMs; see `agent/create.py`
         return False
     if must_stay(leased, job):
         return True
@@ -68,7 +68,7 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     if room.space is not None:
         # Only the node can examine a GPU or a further pool, and knows which files of an image it has.
         download_bytes = sum(file.size_bytes for file in spec.needed_image.files) if spec.needed_image else 0
-        download_bytes += sum(disc.file.size_bytes for disc in spec.discs if disc is not None)
+        download_bytes += sum(cdrom.file.size_bytes for cdrom in spec.cdroms if cdrom is not None)
         if spec.gpu_addresses or leased.pools or check_space(room.space, job, download_bytes):
             return False
     return room.networks is None or check_networks(room.networks, spec) is None

@@ -101,7 +101,7 @@ def definition_of(
         own_disk=has_own_disk(disk_of or instance),
         own_firmware=firmware,
         had_tpm=had_tpm(disk_of or instance),
-        discs=images.in_drives(operation.db, instance.uuid) if instance.cdroms else (),
+        cdroms=images.in_drives(operation.db, instance.uuid) if instance.cdroms else (),
         ssh_keys=tuple(instance.request.get("ssh_keys", ())),
         user_data=instance.request.get("user_data", ""),
         networks=moved_networks.of_new_domain(operation.db, instance, operation.leased.node),

@@ -1,21 +1,21 @@
 """An operation has met an offline storage. It waits, unless a cancel, its deadline or a forced stop ends it.
 
-| kind                | after a cancel                                       | before a forced stop                  |
-|---------------------|------------------------------------------------------|---------------------------------------|
-| start, stop, reboot | ends                                                 | ends                                  |
-| sleep               | ends; the guest watcher reports a finished save      | ends                                  |
-| snapshot            | ends; the node's next copy removes its files         | the stop's request ends it            |
-| resize              | ends; the charge stays until the node reads the size | ends                                  |
-| resize of hardware  | cannot be cancelled                                  | is passed: its guest is off           |
-| restore             | ends, unless it may have replaced a disk             | is passed: its guest is off           |
-| fork                | ends; the charge stays until a clean-up has run      | the stop fails: there is no guest yet |
-| create              | ends before it needs the storage                     | likewise                              |
-| evacuate, revive    | ends before it needs the storage                     | its instance takes no stop            |
-| of a disk or a disc | ends in its `begin`                                  | the stop's request cancels it         |
-| move of a disk      | its worker undoes it, or leaves a leftover           | the stop's request cancels it         |
-| rescue, end_rescue  | ends; another `end_rescue` removes the disk          | the stop's request cancels it         |
-| migrate             | its source aborts it without the storage             | likewise; after the copy it settles   |
-| delete              | cannot be cancelled                                  | powers the guest off itself           |
+| kind                  | after a cancel                                       | before a forced stop                  |
+|-----------------------|------------------------------------------------------|---------------------------------------|
+| start, stop, reboot   | ends                                                 | ends                                  |
+| sleep                 | ends; the guest watcher reports a finished save      | ends                                  |
+| snapshot              | ends; the node's next copy removes its files         | the stop's request ends it            |
+| resize                | ends; the charge stays until the node reads the size | ends                                  |
+| resize of hardware    | cannot be cancelled                                  | is passed: its guest is off           |
+| restore               | ends, unless it may have replaced a disk             | is passed: its guest is off           |
+| fork                  | ends; the charge stays until a clean-up has run      | the stop fails: there is no guest yet |
+| create                | ends before it needs the storage                     | likewise                              |
+| evacuate, revive      | ends before it needs the storage                     | its instance takes no stop            |
+| of a disk or a CD-ROM | ends in its `begin`                                  | the stop's request cancels it         |
+| move of a disk        | its worker undoes it, or leaves a leftover           | the stop's request cancels it         |
+| rescue, end_rescue    | ends; another `end_rescue` removes the disk          | the stop's request cancels it         |
+| migrate               | its source aborts it without the storage             | likewise; after the copy it settles   |
+| delete                | cannot be cancelled                                  | powers the guest off itself           |
 
 Only the nodes of a migration know where its guest is, so `agent/migrate.py` acts from the copy on.
 With `AUTO_LEAVE_BROKEN_HOST`, a running guest on shared storage settles without that storage, and can leave again.

@@ -115,7 +115,7 @@ def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None
     return Plan() if operation.kind is OperationKind.REMOVE_DISK else disk_as_before(db, instance, operation)
 
 
-def change_disc(db: Database, operation: OperationView, why: str) -> Plan | None:
+def change_cdrom(db: Database, operation: OperationView, why: str) -> Plan | None:
     return None if operation.step == CHANGING_STEP else Plan()
 
 

@@ -73,7 +73,7 @@ def change_power(
     *,
     force: bool = False,
     shutdown_seconds: int | None = None,
-    from_disc: bool = False,
+    from_cdrom: bool = False,
     new_tpm: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
@@ -85,7 +85,7 @@ def change_power(
         kind,
         force=force,
         shutdown_seconds=shutdown_seconds,
-        from_disc=from_disc,
+        from_cdrom=from_cdrom,
         new_tpm=new_tpm,
         by=by,
     )
@@ -117,7 +117,7 @@ def queue_power_change(
     *,
     force: bool = False,
     shutdown_seconds: int | None = None,
-    from_disc: bool = False,
+    from_cdrom: bool = False,
     new_tpm: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
@@ -133,7 +133,7 @@ def queue_power_change(
         instance = situation.instance
         queue = situation.queue
         assert instance.node_id is not None
-        if from_disc:
+        if from_cdrom:
             cdrom_boot.require_possible(situation)
         if new_tpm and not instance.virtual_hardware.tpm:
             remedy = f"`fleet instance update {qualified(instance.namespace, instance.name)} --tpm`"
@@ -147,7 +147,7 @@ def queue_power_change(
             raise Conflict(NODE_IN_MAINTENANCE, state=str(instance.state))
         timeout_seconds = shutdown_seconds or instance.shutdown_seconds
         params = PowerParams(
-            shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_disc, new_tpm=new_tpm
+            shutdown_seconds=timeout_seconds if is_graceful else None, from_disc=from_cdrom, new_tpm=new_tpm
         )
         operation = NewOperation(
             uuid=ctx.new_uuid(),
@@ -217,7 +217,7 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
 
     A forced stop and a hard reboot also end a snapshot, whose copy can take hours. They ask a change of a data disk
-    or a disc to give up, because it may be waiting for the guest, a fork, a download or a storage. Any stop cancels a
+    or a CD-ROM to give up, because it may be waiting for the guest, a fork, a download or a storage. Any stop cancels a
     booting rescue.
     """
     if not force:

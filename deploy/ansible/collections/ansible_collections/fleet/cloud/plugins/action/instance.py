@@ -172,9 +172,9 @@ class _Steps:
     def apply(self, interfaces: dict[str, object] | None = None, *, needs_stop: bool = False) -> Instance:
         """`interfaces` has the `networks` and `fixed_addresses` that are to change."""
         disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
-        discs = instance_virtual_hardware.wanted_discs(self._run, self._instance)
-        drives = changed_drives(self._instance.cdroms, discs)
-        instance_virtual_hardware.require_discs(self._run, drives.values())
+        cdroms = instance_virtual_hardware.wanted_cdroms(self._run, self._instance)
+        drives = changed_drives(self._instance.cdroms, cdroms)
+        instance_virtual_hardware.require_cdroms(self._run, drives.values())
         migrates = self._migrate()
         # A protected instance would refuse the removal of a disk.
         protects_last = bool(self._options["protected"] and self._disks.keys() - disks.keys())
@@ -188,7 +188,7 @@ class _Steps:
         self._resize()
         self._remove_disks(disks)
         self._provide_disks(disks)
-        self._change_discs(drives, discs)
+        self._change_cdroms(drives, cdroms)
         self._change_devices()
         if not powers_first:
             self._power()
@@ -221,7 +221,7 @@ class _Steps:
                 self._run.warn(*(f"instance {self._instance.name}: {warning}" for warning in result.warnings))
             if isinstance(self._operation, DiskChange) and self._operation.needs_restart():
                 name = self._instance.name
-                medium = "disc" if result and result.kind == OperationKind.CHANGE_DISC else "disk"
+                medium = "CD-ROM" if result and result.kind == OperationKind.CHANGE_DISC else "disk"
                 self._run.warn(f"instance {name} gets its new {medium} at its next start; `state: rebooted` does that")
             self._operation = None
         elif self._instance.state in BEING_CREATED:
@@ -353,8 +353,8 @@ class _Steps:
         self._run.record(instance_disks.shown(self._disks), instance_disks.shown(disks))
         self._disks = disks
 
-    def _change_discs(self, drives: Mapping[int, str], discs: list[str]) -> None:
-        self._run.record({"cdroms": self._instance.cdroms}, {"cdroms": discs})
+    def _change_cdroms(self, drives: Mapping[int, str], cdroms: list[str]) -> None:
+        self._run.record({"cdroms": self._instance.cdroms}, {"cdroms": cdroms})
         if self._run.is_check:
             return
         for drive, name in drives.items():
@@ -365,7 +365,7 @@ class _Steps:
                 self.started(self._instances.eject_cdrom(self._instance, drive=drive))
 
     def _change_devices(self) -> None:
-        """This follows the discs, because only empty drives can be taken away."""
+        """This follows the CD-ROMs, because only empty drives can be taken away."""
         current = self._instance.virtual_hardware
         changes = instance_virtual_hardware.changes(self._run, self._instance)
         if not changes:

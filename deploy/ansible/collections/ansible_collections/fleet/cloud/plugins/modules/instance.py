@@ -137,13 +137,13 @@ options:
     type: str
   cdroms:
     description:
-      - The names of up to two ISO images, by drive. An empty string is an empty drive, and V([]) ejects all discs.
+      - The names of up to two ISO images, by drive. An empty string is an empty drive, and V([]) ejects all CD-ROMs.
       - They change in place. A guest without drives gets them at its next start.
       - A create without O(image) and O(snapshot) gives a blank disk of O(disk_gb) to install on.
     type: list
     elements: str
   boot:
-    description: If the task starts a stopped instance, that one start boots the disc in the first drive.
+    description: If the task starts a stopped instance, that one start boots the CD-ROM in the first drive.
     type: str
     choices: [cdrom]
   os:
@@ -162,7 +162,7 @@ options:
     choices: [virtio, e1000e, vmxnet3]
   firmware:
     description:
-      - V(secure) is UEFI with Secure Boot. The default is that of the image, or of the first disc.
+      - V(secure) is UEFI with Secure Boot. The default is that of the image, or of the first CD-ROM.
       - A change applies at the next start.
     type: str
     choices: [bios, uefi, secure]
@@ -187,7 +187,7 @@ options:
       - A change applies at the next start.
     type: bool
   drives:
-    description: Whether it has two drives. A disc implies them. A change applies at the next start.
+    description: Whether it has two drives. A CD-ROM implies them. A change applies at the next start.
     type: bool
   ssh_keys:
     description:

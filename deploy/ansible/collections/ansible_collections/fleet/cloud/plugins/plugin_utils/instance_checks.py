@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_virtual_hardware import require_discs
+from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_virtual_hardware import require_cdroms
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ApiError, Explanation, Instance, NotFound, WaitFailed
@@ -71,7 +71,7 @@ def try_resize(run: ModuleRun, instance: Instance, changes: Mapping[str, Any]) -
 
 def try_create(run: ModuleRun, request: Mapping[str, Any], *hints: str) -> None:
     """Raise if fleet would refuse the create, unless waiting or an earlier task of a real run may help."""
-    if not require_discs(run, request.get("cdroms", ())):
+    if not require_cdroms(run, request.get("cdroms", ())):
         return
     try:
         require_fit(run, run.client.instances.explain(**request), *hints)

@@ -1,4 +1,4 @@
-"""The options of `fleet.cloud.instance` for discs, and for the fields of a request's `virtual_hardware`."""
+"""The options of `fleet.cloud.instance` for CD-ROMs, and for the fields of a request's `virtual_hardware`."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -15,20 +15,20 @@ CHANGEABLE: Final = tuple(name for name in VirtualHardware.model_fields if name 
 _IMPLIED_BY_BLANK_DISK: Final = ("firmware", "tpm", "seed")
 
 
-def wanted_discs(run: ModuleRun, instance: Instance | None) -> list[str]:
-    """A play without `cdroms` keeps the discs of the instance."""
+def wanted_cdroms(run: ModuleRun, instance: Instance | None) -> list[str]:
+    """A play without `cdroms` keeps the CD-ROMs of the instance."""
     if run.options["cdroms"] is None:
-        discs = instance.cdroms if instance else []
+        cdroms = instance.cdroms if instance else []
     else:
-        discs = without_empty_end([name or "" for name in run.options["cdroms"]])
-    if len(discs) > DRIVE_COUNT:
-        raise CannotApply(f"cdroms names {len(discs)} discs, but an instance has {DRIVE_COUNT} drives")
-    if discs and run.options["drives"] is False:
-        raise CannotApply("`drives: false` leaves no drive for a disc", "`cdroms: []` ejects all discs")
-    return discs
+        cdroms = without_empty_end([name or "" for name in run.options["cdroms"]])
+    if len(cdroms) > DRIVE_COUNT:
+        raise CannotApply(f"cdroms names {len(cdroms)} CD-ROMs, but an instance has {DRIVE_COUNT} drives")
+    if cdroms and run.options["drives"] is False:
+        raise CannotApply("`drives: false` leaves no drive for a CD-ROM", "`cdroms: []` ejects all CD-ROMs")
+    return cdroms
 
 
-def require_discs(run: ModuleRun, names: Iterable[str]) -> bool:
+def require_cdroms(run: ModuleRun, names: Iterable[str]) -> bool:
     """Refuse a wrong name before anything changes, and return whether all exist.
 
     In check mode a missing image is only a warning, because an earlier task of a real run may add it.
@@ -40,7 +40,7 @@ def require_discs(run: ModuleRun, names: Iterable[str]) -> bool:
         except NotFound as refusal:
             if not run.is_check:
                 raise
-            run.warn(f"the disc {name} could not be inserted now: {refusal.message}")
+            run.warn(f"the CD-ROM {name} could not be inserted now: {refusal.message}")
             all_exist = False
             continue
         if image.format != ImageFormat.ISO:
@@ -57,7 +57,7 @@ def requested(run: ModuleRun, replaced: Instance | None) -> dict[str, Any]:
     if replaced and not replaced.image and run.options["image"]:
         hardware = {name: value for name, value in hardware.items() if name not in _IMPLIED_BY_BLANK_DISK}
     return {
-        "cdroms": wanted_discs(run, replaced),
+        "cdroms": wanted_cdroms(run, replaced),
         "virtual_hardware": {**hardware, **run.given(*FIXED, *CHANGEABLE)},
     }
 
