@@ -51,7 +51,8 @@ def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkRe
             is_in_doubt = True
         return attempt.call(restore.failed, error.detail, attempt.guest(), is_in_doubt=is_in_doubt)
     attempt.fault("worker_after_hypervisor_replace_disk")
-    if job.changes_hardware:  # a snapshot before the next start saves what the domain has; that start repeats this
+    # A snapshot before the next start saves what the domain has; that start repeats this.
+    if job.changes_virtual_hardware:
         with logged_errors(_log, "guest.hardware_not_restored", instance_id=attempt.instance_uuid):
             attempt.driver.put_virtual_hardware(spec)
     return attempt.settle(restore.done, attempt.guest())

@@ -12,7 +12,7 @@ from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.rate_options import RateOptions
-from fleet.cli.virtual_hardware import HardwareOptions, merge_options
+from fleet.cli.virtual_hardware import VirtualHardwareOptions, merge_options
 from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.snapshot_coverage import PolicyUse
@@ -21,7 +21,7 @@ Texts = list[str] | None
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpdateOptions(HardwareOptions, RateOptions):
+class UpdateOptions(VirtualHardwareOptions, RateOptions):
     name: Annotated[str | None, Option(help="The new name")] = None
     tag: Annotated[Texts, Option(metavar="K[=V]", help="Add or change a tag; repeatable")] = None
     untag: Annotated[Texts, Option(metavar="K", help="Remove a tag; repeatable")] = None
@@ -82,7 +82,7 @@ class UpdateOptions(HardwareOptions, RateOptions):
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
         body |= without_none(snapshot_policy=self.snapshot_policy, shutdown_seconds=self.shutdown_timeout)
-        merge_options(body, self.hardware_fields() | without_none(drives=self.drives))
+        merge_options(body, self.virtual_hardware_fields() | without_none(drives=self.drives))
         body |= without_none(reset_variables=self.reset_variables)
         body |= self.rate_fields()
         body |= self._interface_fields()

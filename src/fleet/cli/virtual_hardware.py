@@ -28,7 +28,7 @@ _TABLET_HELP: Final = "A tablet, with which the pointer on its screen follows ex
 
 
 @dataclass(frozen=True, kw_only=True)
-class HardwareOptions:
+class VirtualHardwareOptions:
     """Each has the name of its field in `virtual_hardware`."""
 
     os: Annotated[GuestOs | None, Option(case_sensitive=False, help=_OS_HELP)] = None
@@ -42,11 +42,11 @@ class HardwareOptions:
     serial: Annotated[str | None, Option(help="The serial number in its SMBIOS")] = None
     tablet: Annotated[bool | None, Option("--tablet/--no-tablet", help=_TABLET_HELP)] = None
 
-    def hardware_fields(self) -> dict[str, Any]:
-        return without_none(**{name: getattr(self, name) for name in HARDWARE_OPTIONS})
+    def virtual_hardware_fields(self) -> dict[str, Any]:
+        return without_none(**{name: getattr(self, name) for name in VIRTUAL_HARDWARE_OPTIONS})
 
 
-HARDWARE_OPTIONS: Final = tuple(field.name for field in fields(HardwareOptions))
+VIRTUAL_HARDWARE_OPTIONS: Final = tuple(field.name for field in fields(VirtualHardwareOptions))
 
 
 def merge_options(body: dict[str, Any], options: Mapping[str, Any]) -> None:
@@ -63,9 +63,9 @@ def lacks_seed(requested: Mapping[str, Any]) -> bool:
     return not requested.get("seed", requested.get("os", GuestOs.LINUX) == GuestOs.LINUX)
 
 
-def describe_devices(hardware: Mapping[str, Any]) -> str:
+def describe_devices(virtual_hardware: Mapping[str, Any]) -> str:
     """Name what differs from the guest of a cloud image."""
-    return ", ".join(_in_words(name, value) for name, value in hardware.items() if value != _USUAL.get(name))
+    return ", ".join(_in_words(name, value) for name, value in virtual_hardware.items() if value != _USUAL.get(name))
 
 
 def describe_pending_devices(changes: Mapping[str, Any]) -> str:

@@ -196,7 +196,7 @@ class Hypervisor(Protocol):
     def put_virtual_hardware(self, spec: DomainSpec) -> bool:
         """Give a guest that is off the virtual hardware and the CD-ROMs of `spec`. Any other is left as it is.
 
-        Return whether it has that hardware. A CD-ROM that is missing at a start leaves its drive empty.
+        Return whether it has that virtual hardware. A CD-ROM that is missing at a start leaves its drive empty.
         """
         return True
 

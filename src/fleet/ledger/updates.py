@@ -57,7 +57,13 @@ from fleet.model.operation_params import EvacuationParams
 from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
 from fleet.model.stored_request import StoredRequest, without_fields
-from fleet.model.update import HARDWARE_FIELDS, PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
+from fleet.model.update import (
+    PLACEMENT_FIELDS,
+    SCHEDULE_FIELDS,
+    VIRTUAL_HARDWARE_FIELDS,
+    InstanceUpdate,
+    changeable_values,
+)
 from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
@@ -157,7 +163,7 @@ def update(
         if any(name in LIMIT_FIELDS for name in result.changed):
             for worker in WORKERS.scalars(conn, nodes=[charge.node_id for charge in held]):
                 require_enforceable(result.after.request, json.loads(worker), reported_network(before.guest))
-        if changed := HARDWARE_FIELDS.intersection(result.changed):
+        if changed := VIRTUAL_HARDWARE_FIELDS.intersection(result.changed):
             workers = [json.loads(worker) for worker in WORKERS.scalars(conn, nodes=node_ids)]
             virtual_hardware_changes.require_changeable(
                 conn, before, result.after, changed=changed, is_moving=len(held) > 1, workers=workers

@@ -41,7 +41,7 @@ def require_changeable(
         if before.sleeping:
             problem = "the instance sleeps, and its saved memory needs its present devices; start it first"
             raise Conflict(problem, state=str(before.shown_state))
-    if before.state is InstanceState.LOST:  # its next node is chosen for the new hardware
+    if before.state is InstanceState.LOST:  # its next node is chosen for the new virtual hardware
         return
     added = after.virtual_hardware.features - before.virtual_hardware.features
     for worker in workers:

@@ -12,7 +12,7 @@
 | windows | sata              | e1000e    | no       | yes      | required | Secure Boot and a TPM     |
 | other   | sata              | e1000e    | no       | yes      | utc      |                           |
 
-A snapshot's hardware outranks these defaults, unless the request names another `os` than the snapshot.
+A snapshot's virtual hardware outranks these defaults, unless the request names another `os` than the snapshot.
 """
 
 from collections.abc import Mapping, Sequence
@@ -53,14 +53,14 @@ def with_virtual_hardware(
     values = _for_system(values, guest_arch) | values
     if image is not None and not request.snapshot and values.get("firmware") == image.firmware:
         del values["firmware"]  # then any worker can run it
-    hardware = VirtualHardware(**values)
-    require_checkable(hardware.firmware, image)
-    hardware.require_possible(arch=guest_arch, implied=image.firmware if image else Firmware.BIOS)
+    virtual_hardware = VirtualHardware(**values)
+    require_checkable(virtual_hardware.firmware, image)
+    virtual_hardware.require_possible(arch=guest_arch, implied=image.firmware if image else Firmware.BIOS)
     for name in ("ssh_keys", "user_data"):
-        if getattr(request, name) and not hardware.seed:
+        if getattr(request, name) and not virtual_hardware.seed:
             problem = "cannot reach a guest without a cloud-init seed, such as one from an ISO"
             raise invalid(name, f"{problem}; add --seed if its system reads a seed")
-    changes = {"virtual_hardware": hardware, "cdroms": without_empty_end(request.cdroms), "arch": arch}
+    changes = {"virtual_hardware": virtual_hardware, "cdroms": without_empty_end(request.cdroms), "arch": arch}
     return request.model_copy(update=changes)
 
 
@@ -99,7 +99,10 @@ def _for_system(given: Mapping[str, Any], arch: str) -> dict[str, Any]:
 
 
 def as_in_snapshot(request: InstanceRequest, snapshot: DiskSnapshot, saved: StoredRequest) -> InstanceRequest:
-    """Give a create the hardware for which the snapshot's system is set up. `saved` is the request of its instance."""
+    """Give a create the virtual hardware for which the snapshot's system is set up.
+
+    `saved` is the request of its instance.
+    """
     wanted = request.virtual_hardware
     original = VirtualHardware.of(saved)
     if wanted.disk_firmware not in {None, snapshot.firmware}:

@@ -493,7 +493,7 @@ class InstanceRequest(StrictModel):
         return (self.gpu_request.as_need(), *self.resource_needs) if self.gpus else self.resource_needs
 
     @property
-    def has_chosen_hardware(self) -> bool:
+    def has_chosen_virtual_hardware(self) -> bool:
         return vars(self.virtual_hardware) != vars(DEFAULT_VIRTUAL_HARDWARE)
 
     @property
@@ -630,7 +630,7 @@ class PlacementRequest(InstanceRequest):
         firmware = self.virtual_hardware.disk_firmware or (self.image_needs and self.image_needs.firmware)
         if firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
-        if self.has_chosen_hardware:
+        if self.has_chosen_virtual_hardware:
             needed.update(feature.value for feature in self.virtual_hardware.features)
         if self.snapshot or self.snapshot_every_seconds:
             needed.add(Feature.SNAPSHOTS.value)

@@ -72,7 +72,7 @@ class VirtualHardwareUpdate(StrictModel, json_schema_extra=without_defaults):
         return {**stored.get("virtual_hardware", {}), **changes}
 
 
-HARDWARE_FIELDS: Final = frozenset(
+VIRTUAL_HARDWARE_FIELDS: Final = frozenset(
     {"variables_reset", *(f"virtual_hardware.{name}" for name in VirtualHardwareUpdate.model_fields)}
 )
 
@@ -176,7 +176,7 @@ def affinity_of(stored: StoredRequest) -> Mapping[str, Any] | None:
 def changeable_values(stored: StoredRequest) -> dict[str, Any]:
     """Return what an update can change in a stored request, in a form in which equal values compare equal."""
     placement = stored.get("placement") or {}
-    hardware = VirtualHardware.of(stored)
+    virtual_hardware = VirtualHardware.of(stored)
     return {
         "tags": stored.get("tags") or {},
         "notes": stored.get("notes", ""),
@@ -190,7 +190,7 @@ def changeable_values(stored: StoredRequest) -> dict[str, Any]:
         "restart": stored.get("restart", RestartPolicy.NO.value),
         "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
         **RateLimits.of(stored)._asdict(),
-        **{f"virtual_hardware.{name}": getattr(hardware, name) for name in VirtualHardwareUpdate.model_fields},
+        **{f"virtual_hardware.{name}": getattr(virtual_hardware, name) for name in VirtualHardwareUpdate.model_fields},
         "variables_reset": stored.get("variables_reset", ""),
         **interface_values(stored),
     }

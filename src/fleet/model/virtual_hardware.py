@@ -79,7 +79,7 @@ class VirtualHardware(StrictModel):
 
     @property
     def features(self) -> set[Feature]:
-        """What a node needs to give a guest this hardware."""
+        """What a node needs to give a guest this virtual hardware."""
         is_needed = {
             Feature.GUEST_OS: self.os is GuestOs.WINDOWS,
             Feature.SATA: self.disk_bus is DiskBus.SATA,

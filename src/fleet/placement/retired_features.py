@@ -49,7 +49,7 @@ def needed_by(request: PlacementRequest) -> set[str]:
         "data_disks": request.data_disks,
         "disk_limits": request.disk_iops or request.disk_rate_mb,
         "dns_search": any(fixed.search for fixed in request.fixed_addresses.values()),
-        "drives": request.cdroms or request.has_chosen_hardware or request.variables_reset,
+        "drives": request.cdroms or request.has_chosen_virtual_hardware or request.variables_reset,
         "hardware": request.dedicated or request.huge_pages_mb or request.device_names,
         "identity": request.identity is not None,
         INTERFACES: request.interfaces,

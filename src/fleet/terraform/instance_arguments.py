@@ -211,8 +211,8 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
         if argument.name in REQUESTED and values.get(argument.name, argument.default) != argument.default
     }
     given.setdefault("restart", "no")  # the plan has promised this, whatever the cluster's DEFAULT_RESTART is
-    if hardware := virtual_hardware.requested(values):
-        given["virtual_hardware"] = hardware
+    if requested := virtual_hardware.requested(values):
+        given["virtual_hardware"] = requested
     return _with_placement(given)
 
 

@@ -121,9 +121,9 @@ def changes(actual: State, prior: State, planned: State) -> dict[str, Any]:
 
 
 def actual(instance: Mapping[str, Any]) -> State:
-    hardware = instance["virtual_hardware"]
-    values = {field.name: hardware[field.name] for field in FIELDS}
-    return values | {"firmware": hardware["firmware"] or "", "cdroms": instance["cdroms"]}
+    virtual_hardware = instance["virtual_hardware"]
+    values = {field.name: virtual_hardware[field.name] for field in FIELDS}
+    return values | {"firmware": virtual_hardware["firmware"] or "", "cdroms": instance["cdroms"]}
 
 
 def _has_cdrom(cdroms: Any) -> bool:

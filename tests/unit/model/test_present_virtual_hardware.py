@@ -1,4 +1,4 @@
-"""The hardware that a real guest has, against its record. Simulated guests have no firmware to report."""
+"""The virtual hardware that a real guest has, against its record. Simulated guests have no firmware to report."""
 
 import pytest
 

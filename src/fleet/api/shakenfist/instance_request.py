@@ -75,11 +75,11 @@ class CreateBody(StrictModel):
         }
         if root["size"] is not None:
             fields["disk_gb"] = root["size"]
-        hardware = self._virtual_hardware(images.get(root["base"]), has_drives=bool(cdroms))
+        virtual_hardware = self._virtual_hardware(images.get(root["base"]), has_drives=bool(cdroms))
         if root["bus"] == DiskBus.SATA:
-            hardware["disk_bus"] = DiskBus.SATA
-        if hardware:
-            fields["virtual_hardware"] = hardware
+            virtual_hardware["disk_bus"] = DiskBus.SATA
+        if virtual_hardware:
+            fields["virtual_hardware"] = virtual_hardware
         try:
             return InstanceRequest.model_validate(fields)
         except ValidationError as error:
@@ -87,18 +87,18 @@ class CreateBody(StrictModel):
 
     def _virtual_hardware(self, image: Image | None, *, has_drives: bool) -> dict[str, Any]:
         """The client sends `uefi: false` and its default config drive unasked, so neither overrides fleet's choice."""
-        hardware: dict[str, Any] = {}
+        virtual_hardware: dict[str, Any] = {}
         if self.secure_boot:
-            hardware["firmware"] = GuestFirmware.SECURE
+            virtual_hardware["firmware"] = GuestFirmware.SECURE
         elif self.uefi and (image is None or image.firmware is not Firmware.UEFI):
-            hardware["firmware"] = GuestFirmware.UEFI
+            virtual_hardware["firmware"] = GuestFirmware.UEFI
         if self.configdrive == NO_CONFIGDRIVE:
-            hardware["seed"] = False
+            virtual_hardware["seed"] = False
         elif has_drives and (self.ssh_key or self.user_data):  # an installer may read them
-            hardware["seed"] = True
+            virtual_hardware["seed"] = True
         if has_drives:
-            hardware["drives"] = True
-        return hardware
+            virtual_hardware["drives"] = True
+        return virtual_hardware
 
     def record(self, images: Mapping[str, Image]) -> dict[str, Any]:
         """Return what to keep of this body. The instance has the metadata itself, but its tags in another form."""

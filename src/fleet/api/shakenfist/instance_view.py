@@ -118,8 +118,8 @@ def with_defaults(shown: Mapping[str, Any]) -> dict[str, Any]:
 
 def _as_if_sent(view: InstanceView) -> Sent:
     size = view.sizes.target
-    hardware = view.virtual_hardware
-    root_bus = None if hardware.disk_bus is DiskBus.VIRTIO else hardware.disk_bus.value
+    virtual_hardware = view.virtual_hardware
+    root_bus = None if virtual_hardware.disk_bus is DiskBus.VIRTIO else virtual_hardware.disk_bus.value
     return {
         "cpus": size.cpus,
         "memory": size.memory_mb,
@@ -132,12 +132,12 @@ def _as_if_sent(view: InstanceView) -> Sent:
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
-        "uefi": hardware.disk_firmware is Firmware.UEFI or "has_uefi" in view.guest,
-        "secure_boot": hardware.firmware is GuestFirmware.SECURE,
+        "uefi": virtual_hardware.disk_firmware is Firmware.UEFI or "has_uefi" in view.guest,
+        "secure_boot": virtual_hardware.firmware is GuestFirmware.SECURE,
         "nvram_template": None,
         "network": [],
         "video": DEFAULT_VIDEO,
-        "configdrive": DEFAULT_CONFIGDRIVE if hardware.seed else NO_CONFIGDRIVE,
+        "configdrive": DEFAULT_CONFIGDRIVE if virtual_hardware.seed else NO_CONFIGDRIVE,
         "side_channels": [],
     }
 

@@ -17,7 +17,7 @@ from fleet.cli.names import split
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import MEMORY
-from fleet.cli.virtual_hardware import HardwareOptions
+from fleet.cli.virtual_hardware import VirtualHardwareOptions
 from fleet.client.routes import without_none
 from fleet.names import SYSTEM, qualified
 
@@ -64,7 +64,7 @@ class ImportOptions:
         given = pairs(self.disk_file or [], "--disk-file")
         return {key: Path(os.path.expanduser(path)) for key, path in given.items()}  # noqa: PTH111 - as `~old.raw`
 
-    def choices(self, cli: CliContext, name: str, hardware: HardwareOptions) -> "Choices":
+    def choices(self, cli: CliContext, name: str, virtual_hardware: VirtualHardwareOptions) -> "Choices":
         from fleet.cli.guest_import.plan import Choices
 
         namespace, name = split(name, self.namespace)
@@ -80,7 +80,7 @@ class ImportOptions:
             name=name,
             is_admin=cli.namespace == SYSTEM,
             fields=fields,
-            hardware=hardware.hardware_fields(),
+            virtual_hardware=virtual_hardware.virtual_hardware_fields(),
             maps=self.map or [],
             root_disk=self.root_disk,
             skipped_disks=self.skip_disk or [],
@@ -95,7 +95,7 @@ def import_instance(
         Path, Argument(help="The guest's .vmx, .ovf or .ova file, its .conf file of Proxmox, or libvirt's XML")
     ],
     options: ImportOptions,
-    hardware: HardwareOptions,
+    virtual_hardware: VirtualHardwareOptions,
     *,
     work_dir: Annotated[Path | None, Option(help="For the converted disks; default: TMPDIR, else /var/tmp")] = None,
     force: Annotated[bool, Option("--force", help="Import a guest that seems to run, such as after a crash")] = False,
@@ -113,7 +113,7 @@ def import_instance(
     from fleet.storage.formats.image_file import BadImage
 
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
-    choices = options.choices(cli, name, hardware)
+    choices = options.choices(cli, name, virtual_hardware)
     try:
         disk_files = options.disk_files()
         guest_import = GuestImport(cli, partial(read_guest, file, disk_files), disk_files, choices, is_forced=force)

@@ -39,7 +39,7 @@ from fleet.cli.sizes import (
     new_cpus,
     parse_sizes,
 )
-from fleet.cli.virtual_hardware import HARDWARE_OPTIONS, HardwareOptions, merge_options
+from fleet.cli.virtual_hardware import VIRTUAL_HARDWARE_OPTIONS, VirtualHardwareOptions, merge_options
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
@@ -119,7 +119,7 @@ class GuestOptions:
 
 
 @dataclass(frozen=True, kw_only=True)
-class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOptions):
+class InstanceOptions(RateOptions, ConstraintOptions, VirtualHardwareOptions, GuestOptions):
     node: Annotated[str | None, node_option("Only on this node")] = None
     affinity: Annotated[str | None, Option(metavar="FILE|JSON", help="Tags that neighbours must or should have")] = None
     rules: Annotated[str | None, Option(metavar="FILE|JSON", help="Rules on node labels and neighbours' tags")] = None
@@ -160,7 +160,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, HardwareOptions, GuestOpti
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
         body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
-        merge_options(body, {name: given.pop(name) for name in (*HARDWARE_OPTIONS, "seed") if name in given})
+        merge_options(body, {name: given.pop(name) for name in (*VIRTUAL_HARDWARE_OPTIONS, "seed") if name in given})
         if "data_disk" in given:
             has_snapshot = self.snapshot or body.get("snapshot")
             given["data_disk"] = option_disks(given["data_disk"], need_sizes=not has_snapshot)

@@ -106,7 +106,7 @@ def _numbered_system(envelope: Envelope) -> System | None:
 
 def _firmware(envelope: Envelope) -> SourceFirmware | None:
     settings = {**envelope.vmware_settings("ExtraConfig"), **envelope.vmware_settings("Config")}
-    xen_settings = " ".join(value.text or "" for value in envelope.hardware.iter("Value")).lower()
+    xen_settings = " ".join(value.text or "" for value in envelope.virtual_hardware.iter("Value")).lower()
     named = settings.get("firmware") or attribute_of(envelope.system, "Machine/Hardware/Firmware", "type")
     if named.lower().startswith("efi") or "firmware=uefi" in xen_settings:
         switches = (settings.get(key, "") for key in ("bootoptions.efisecurebootenabled", "uefi.secureboot.enabled"))

@@ -1,4 +1,4 @@
-"""Follows each disk of an OVF from its hardware item, through the DiskSection, to its file."""
+"""Follows each disk of an OVF from its item, through the DiskSection, to its file."""
 
 import re
 from collections.abc import Mapping

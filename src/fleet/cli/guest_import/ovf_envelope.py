@@ -12,7 +12,7 @@ from fleet.model.input_errors import shown
 
 
 class Resource(StrEnum):
-    """CIM's numbers for the kinds of hardware."""
+    """CIM's numbers for the kinds of virtual hardware."""
 
     CPU = "3"
     MEMORY = "4"
@@ -34,7 +34,7 @@ class Resource(StrEnum):
 
 
 class Item(dict[str, str]):
-    """A piece of hardware, by the names of its fields in lower case. A field that it lacks is empty."""
+    """A virtual device, by the names of its fields in lower case. A field that it lacks is empty."""
 
     def __missing__(self, name: str) -> str:
         return ""
@@ -44,7 +44,7 @@ class Item(dict[str, str]):
 class Envelope:
     root: Element
     system: Element
-    hardware: Element
+    virtual_hardware: Element
     items: list[Item]  # of the default deployment option
     option: str | None  # its label, if there are others
 
@@ -58,8 +58,8 @@ class Envelope:
         if len(systems) > 1:
             names = ", ".join(shown(system.get("id", "")) for system in systems[:3])
             raise BadGuest(f"it describes {len(systems)} machines, such as {names}; export each on its own")
-        hardware = next(sections(systems[0], "VirtualHardwareSection"), None)
-        if hardware is None:
+        virtual_hardware = next(sections(systems[0], "VirtualHardwareSection"), None)
+        if virtual_hardware is None:
             raise BadGuest("it has no VirtualHardwareSection, so the machine's hardware is unknown")
         options = [option for section in sections(root, "DeploymentOptionSection") for option in section]
         options = [option for option in options if option.tag == "Configuration"]
@@ -68,8 +68,8 @@ class Envelope:
         return cls(
             root=root,
             system=systems[0],
-            hardware=hardware,
-            items=_items(hardware, option_id),
+            virtual_hardware=virtual_hardware,
+            items=_items(virtual_hardware, option_id),
             option=(text_of(options[0], "Label") or option_id) if len(options) > 1 else None,
         )
 
@@ -77,7 +77,7 @@ class Envelope:
         return [item for item in self.items if item["resourcetype"] in kinds]
 
     def vmware_settings(self, tag: str) -> dict[str, str]:
-        return {entry.get("key", "").lower(): entry.get("value", "") for entry in self.hardware.findall(tag)}
+        return {entry.get("key", "").lower(): entry.get("value", "") for entry in self.virtual_hardware.findall(tag)}
 
     @property
     def is_ovirt(self) -> bool:
@@ -91,11 +91,11 @@ def sections(parent: Element, name: str) -> Iterator[Element]:
             yield element
 
 
-def _items(hardware: Element, option_id: str) -> list[Item]:
+def _items(virtual_hardware: Element, option_id: str) -> list[Item]:
     """An item for a deployment option overrides the fields of the general item with the same id."""
     items = []
     by_id: dict[str, Item] = {}
-    elements = [element for element in hardware if element.tag in {"Item", "StorageItem", "EthernetPortItem"}]
+    elements = [element for element in virtual_hardware if element.tag in {"Item", "StorageItem", "EthernetPortItem"}]
     for element in elements:
         options = element.get("configuration", "").split()
         if (options and option_id not in options) or element.get("bound", "normal") != "normal":

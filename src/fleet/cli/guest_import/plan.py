@@ -41,7 +41,7 @@ class Choices:
     name: str
     is_admin: bool
     fields: Mapping[str, Any] = field(default_factory=dict)  # of the request, such as `cpus` or `placement`
-    hardware: Mapping[str, Any] = field(default_factory=dict)  # of its `virtual_hardware`
+    virtual_hardware: Mapping[str, Any] = field(default_factory=dict)
     maps: Sequence[str] = ()
     root_disk: str | None = None
     skipped_disks: Sequence[str] = ()
@@ -79,17 +79,17 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
     disks = _named_disks(guest.disks, choices)
     mapped = map_cards(guest.cards, choices.maps, networks, is_admin=choices.is_admin)
     cards = list(mapped.cards.values())
-    hardware = {**_hardware_of(guest, disks[ROOT], cards or guest.cards), **choices.hardware}
-    hardware.setdefault("tpm", guest.has_tpm and hardware.get("firmware") != GuestFirmware.BIOS)
-    if hardware["tpm"]:
-        hardware.setdefault("firmware", GuestFirmware.UEFI.value)
-    variables = guest.variables if hardware.get("firmware") == guest.firmware else None
+    virtual_hardware = {**_virtual_hardware_of(guest, disks[ROOT], cards or guest.cards), **choices.virtual_hardware}
+    virtual_hardware.setdefault("tpm", guest.has_tpm and virtual_hardware.get("firmware") != GuestFirmware.BIOS)
+    if virtual_hardware["tpm"]:
+        virtual_hardware.setdefault("firmware", GuestFirmware.UEFI.value)
+    variables = guest.variables if virtual_hardware.get("firmware") == guest.firmware else None
 
-    dropped = [*guest.dropped, *mapped.dropped, *_replaced_devices(disks, cards, hardware)]
+    dropped = [*guest.dropped, *mapped.dropped, *_replaced_devices(disks, cards, virtual_hardware)]
     dropped += [f"{key}: a disk, as --skip-disk asks" for key in dict.fromkeys(choices.skipped_disks)]
-    if guest.has_tpm and not hardware["tpm"]:
-        dropped.append("its TPM" if "tpm" in choices.hardware else "its TPM, which needs UEFI")
-    if guest.serial and "serial" not in hardware:
+    if guest.has_tpm and not virtual_hardware["tpm"]:
+        dropped.append("its TPM" if "tpm" in choices.virtual_hardware else "its TPM, which needs UEFI")
+    if guest.serial and "serial" not in virtual_hardware:
         dropped.append("its serial number, which is too long or not ASCII")
     if guest.variables is not None and variables is None:
         dropped.append(f"its UEFI variables, which belong to the firmware {guest.firmware}")
@@ -103,17 +103,17 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
 
     warnings = list(mapped.warnings)
     if any(card in guest.cards for card in cards):
-        warnings.append(WINDOWS_CARD_WARNING if hardware["os"] == GuestOs.WINDOWS else CARD_NAME_WARNING)
+        warnings.append(WINDOWS_CARD_WARNING if virtual_hardware["os"] == GuestOs.WINDOWS else CARD_NAME_WARNING)
     if guest.has_tpm:
         warnings.append(TPM_WARNING)
     unchecked = [key for key in guest.unchecked_disks if key not in choices.skipped_disks]
     warnings += [f"its manifest has no digest of {key}, so damage to that disk can go unnoticed" for key in unchecked]
 
     problems = [*_disk_problems(disks), *mapped.problems]
-    if "clock" not in hardware and (guest.clock == "localtime" or hardware["os"] == GuestOs.WINDOWS):
+    if "clock" not in virtual_hardware and (guest.clock == "localtime" or virtual_hardware["os"] == GuestOs.WINDOWS):
         remedy = "give it, such as --clock Europe/Berlin, or --clock utc"
         problems.append(f"the guest expects local time in its clock, and its description names no time zone; {remedy}")
-    hardware.setdefault("clock", UTC_CLOCK)
+    virtual_hardware.setdefault("clock", UTC_CLOCK)
 
     request = {
         "name": choices.name,
@@ -121,7 +121,7 @@ def plan_import(guest: SourceGuest, choices: Choices, networks: Sequence[Network
         "cpus": guest.cpus,
         "memory_mb": guest.memory_mb,
         "arch": ARM64 if guest.arch == "aarch64" else AMD64,
-        "virtual_hardware": hardware,
+        "virtual_hardware": virtual_hardware,
         "networks": list(mapped.cards),
         "fixed_addresses": mapped.fixed_addresses,
         "data_disks": _data_disks(disks, choices),
@@ -185,11 +185,11 @@ def _disk_problems(disks: Mapping[str, GuestDisk]) -> list[str]:
     return problems
 
 
-def _hardware_of(guest: SourceGuest, root: GuestDisk, cards: Sequence[GuestCard]) -> dict[str, Any]:
+def _virtual_hardware_of(guest: SourceGuest, root: GuestDisk, cards: Sequence[GuestCard]) -> dict[str, Any]:
     """Every value is named, because the defaults of `os` are those for a new installation."""
     is_arm = guest.arch == "aarch64"  # its machine has only virtio
     keeps_card = bool(cards) and cards[0].model in tuple(NicModel)
-    hardware: dict[str, Any] = {
+    virtual_hardware: dict[str, Any] = {
         "os": guest.os or GuestOs.OTHER.value,
         "disk_bus": DiskBus.VIRTIO.value if is_arm or root.bus == DiskBus.VIRTIO else DiskBus.SATA.value,
         "nic_model": cards[0].model if keeps_card else NicModel.E1000E.value,
@@ -198,14 +198,14 @@ def _hardware_of(guest: SourceGuest, root: GuestDisk, cards: Sequence[GuestCard]
         "drives": True,
     }
     if is_arm:
-        hardware |= {"nic_model": NicModel.VIRTIO.value, "firmware": GuestFirmware.UEFI.value}
+        virtual_hardware |= {"nic_model": NicModel.VIRTIO.value, "firmware": GuestFirmware.UEFI.value}
     elif guest.firmware is not None:
-        hardware["firmware"] = guest.firmware
+        virtual_hardware["firmware"] = guest.firmware
     if guest.clock not in {None, "localtime"}:
-        hardware["clock"] = guest.clock
+        virtual_hardware["clock"] = guest.clock
     if guest.serial and _is_valid_serial(guest.serial):
-        hardware["serial"] = guest.serial
-    return hardware
+        virtual_hardware["serial"] = guest.serial
+    return virtual_hardware
 
 
 def _is_valid_serial(serial: str) -> bool:
@@ -217,10 +217,10 @@ def _is_valid_serial(serial: str) -> bool:
 
 
 def _replaced_devices(
-    disks: Mapping[str, GuestDisk], cards: Sequence[GuestCard], hardware: Mapping[str, Any]
+    disks: Mapping[str, GuestDisk], cards: Sequence[GuestCard], virtual_hardware: Mapping[str, Any]
 ) -> list[str]:
-    bus = hardware["disk_bus"]
-    model = hardware["nic_model"]
+    bus = virtual_hardware["disk_bus"]
+    model = virtual_hardware["nic_model"]
     replaced = [f"{disk.key}: its bus {disk.bus}, for {bus}" for disk in disks.values() if disk.bus not in {"", bus}]
     replaced += [f"{card.key}: its model {card.model}, for {model}" for card in cards if card.model not in {"", model}]
     return replaced

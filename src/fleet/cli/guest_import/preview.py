@@ -25,9 +25,9 @@ def print_preview(output: Output, plan: ImportPlan, request: Mapping[str, Any], 
 
 def _summary(plan: ImportPlan, request: Mapping[str, Any]) -> dict[str, Any]:
     summary = {name: request[name] for name in ("name", "cpus", "memory_mb", "arch")}
-    hardware = {"firmware": "as the root disk needs", **request["virtual_hardware"]}
+    virtual_hardware = {"firmware": "as the root disk needs", **request["virtual_hardware"]}
     for name in ("os", "firmware", "disk_bus", "nic_model", "tpm", "clock", "serial"):
-        summary[name] = hardware.get(name)
+        summary[name] = virtual_hardware.get(name)
     if "notes" in request:
         summary["notes"] = "come along"
     if plan.variables is not None:

@@ -16,7 +16,7 @@ from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
 from fleet.hypervisor.libvirt.disks.opening import require_no_writer
 from fleet.hypervisor.libvirt.hardware import passthrough
-from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
+from fleet.hypervisor.libvirt.hardware.assignment import HardwareAssigner
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.host import Host, has_network, has_room_for_native_io
 from fleet.hypervisor.libvirt.network import filters
@@ -45,7 +45,7 @@ class GuestCreation:
     storage: GuestStorage
     access: DiskAccess
     confinement: Confinement
-    hardware: GuestHardware
+    hardware: HardwareAssigner
     data_disks: DataDisks
     images: ImageCache
     firmware_descriptors: Sequence[Path]

@@ -54,7 +54,7 @@ from fleet.hypervisor.libvirt.guest.keyboard import open_keyboard
 from fleet.hypervisor.libvirt.guest.screen import open_screen
 from fleet.hypervisor.libvirt.guest.screenshot import take_screenshot
 from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
-from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
+from fleet.hypervisor.libvirt.hardware.assignment import HardwareAssigner
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
 from fleet.hypervisor.libvirt.hardware.device_models import device_features
@@ -122,7 +122,7 @@ class LibvirtHypervisor(Hypervisor):
         self._storage = GuestStorage(self.pools, self.migration_uri)
         self._cpu_features = CpuFeatures(self._link)
         self._confinement = Confinement(self._link, self.dedicated_cpus)
-        self._hardware = GuestHardware(self._link, self._confinement)
+        self._hardware = HardwareAssigner(self._link, self._confinement)
         self._drives = GuestDrives(self._link, self.images)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)

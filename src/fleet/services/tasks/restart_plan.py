@@ -94,9 +94,9 @@ def _as_restored(db: Database, guest: Guest, verdict: VerdictDetails, config: Cl
     snapshot = disk_snapshots.get(db, verdict.snapshot or "")
     restores_root = verdict.only_disks is None or ROOT in verdict.only_disks
     if instance is not None and snapshot is not None and restores_root:
-        hardware = restored_virtual_hardware.after_restore(db, instance, snapshot).virtual_hardware
-        if hardware != instance.virtual_hardware:
-            request = guest.needs.request.model_copy(update={"virtual_hardware": hardware})
+        virtual_hardware = restored_virtual_hardware.after_restore(db, instance, snapshot).virtual_hardware
+        if virtual_hardware != instance.virtual_hardware:
+            request = guest.needs.request.model_copy(update={"virtual_hardware": virtual_hardware})
             guest = replace(guest, needs=Needs(request, config))
     return _with_disks(guest, disk_actions.data_disks_of(verdict.actions), config) if verdict.disks else guest
 

@@ -13,13 +13,13 @@ const IN_USE = "A guest that still uses the CD-ROM gets read errors.";
 
 const follow = (answer, kind) => el("div.stack", warningsOf(answer), followOperation(answer, { kind }));
 
-const insert = ({ uuid, name, node, state, virtual_hardware: hardware }, { drive, cdrom }) => ({
+const insert = ({ uuid, name, node, state, virtual_hardware: virtual }, { drive, cdrom }) => ({
   title: `Insert a CD-ROM into drive ${drive} of ${name}`,
   confirm: "Insert",
   fields: [cdromField({ name: "image", label: "CD-ROM", placeholder: "Choose…", required: true })],
   preview: () => [
     el("p", `The node ${node} fetches the CD-ROM, unless it has a copy.`),
-    !hardware.drives && el("p", "The guest has no drives yet. It gets them, with the CD-ROM, at its next start."),
+    !virtual.drives && el("p", "The guest has no drives yet. It gets them, with the CD-ROM, at its next start."),
     cdrom && state !== "stopped" && notice("warn", `This ejects ${cdrom}. ${IN_USE}`),
   ],
   run: async (body) => follow(await request("PUT", `/instances/${uuid}/cdroms/${drive}`, body), "the insertion"),

@@ -38,8 +38,8 @@ const addTablet = (uuid, name) => ({
   intro: "A guest with only a mouse moves its pointer at its own speed. With a tablet, its pointer follows yours.",
   confirm: "Add a tablet",
   async preview() {
-    const { virtual_hardware: hardware } = await get(`/instances/${uuid}`);
-    if (hardware?.tablet) return el("p", "You have asked for the tablet already. It comes at the next stop and start.");
+    const { virtual_hardware: virtual } = await get(`/instances/${uuid}`);
+    if (virtual?.tablet) return el("p", "You have asked for the tablet already. It comes at the next stop and start.");
     return el("p", "The guest gets a USB tablet at its next stop and start. A reboot from inside is not enough.");
   },
   async run() {
@@ -48,11 +48,11 @@ const addTablet = (uuid, name) => ({
 });
 
 /** Return a function for the text of each button. It opens the dialog, and returns it. */
-export function screenDialogs({ uuid, name, virtual_hardware: hardware }) {
+export function screenDialogs({ uuid, name, virtual_hardware: virtual }) {
   const opener = (dialog) => () => openAction(dialog(uuid, name));
   return {
     "Type text": opener(typeText),
     Reset: opener(reset),
-    ...(!hardware?.tablet && { "Exact pointer": opener(addTablet) }),
+    ...(!virtual?.tablet && { "Exact pointer": opener(addTablet) }),
   };
 }

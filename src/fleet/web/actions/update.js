@@ -12,7 +12,12 @@ import { refusalOf } from "./offer.js";
 import { changedRates, rateFields } from "./rates.js";
 import { scheduleFields } from "./schedule.js";
 import { shutdownField } from "./shutdown.js";
-import { HARDWARE_NOUNS, changeableHardwareFields, changedHardware, changedReset } from "./virtual-hardware.js";
+import {
+  VIRTUAL_HARDWARE_NOUNS,
+  changeableVirtualHardwareFields,
+  changedVirtualHardware,
+  changedReset,
+} from "./virtual-hardware.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -28,7 +33,7 @@ const LABELS = {
   snapshot_keep: "number of snapshots to keep",
   snapshot_policy: "use of the snapshot policy",
   variables_reset: "UEFI variables",
-  ...HARDWARE_NOUNS,
+  ...VIRTUAL_HARDWARE_NOUNS,
 };
 
 const FORCE = { name: "force", label: "Force it if it breaks a constraint", type: FLAG };
@@ -150,7 +155,7 @@ export function update(instance) {
       { name: "tags", label: "Tags", type: PAIRS, value: tags, hint: "One key or key=value per line." },
       ...grouped("Shutdown and restart", instance.external ? [] : powerFields),
       ...grouped("Placement", [...constraintFields(instance), FORCE]),
-      ...grouped("Virtual hardware", changeableHardwareFields(instance)),
+      ...grouped("Virtual hardware", changeableVirtualHardwareFields(instance)),
       ...grouped("Rate limits", setsRates ? rateFields(instance) : []),
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata, group: "Metadata as JSON" },
     ],
@@ -158,7 +163,7 @@ export function update(instance) {
       ...changedSettings(before, typed),
       ...changedConstraints(instance, typed),
       ...(setsRates && changedRates(instance, typed)),
-      virtual_hardware: changedHardware(instance, typed),
+      virtual_hardware: changedVirtualHardware(instance, typed),
       reset_variables: changedReset(instance, typed),
     })),
   };

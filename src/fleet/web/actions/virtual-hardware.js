@@ -4,7 +4,7 @@ import { cdromNames } from "../lib/images.js";
 import { CHOICE, FLAG, YES_OR_NO } from "../lib/types.js";
 
 /** The values that an update can change. One without `suggest` or `isFlag` is a text, and `empty` is its default. */
-const HARDWARE = {
+const CHOICES = {
   os: {
     label: "System",
     suggest: ["linux", "windows", "other"],
@@ -34,19 +34,19 @@ const RESET = {
 };
 
 function nounOf(name) {
-  const label = name === RESET.name ? RESET.label : HARDWARE[name]?.label;
+  const label = name === RESET.name ? RESET.label : CHOICES[name]?.label;
   return label?.replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase()) ?? name;
 }
 
 /** By the names in an update's `changed`. */
-export const HARDWARE_NOUNS = Object.fromEntries(
-  Object.keys(HARDWARE).map((name) => [`virtual_hardware.${name}`, nounOf(name)]),
+export const VIRTUAL_HARDWARE_NOUNS = Object.fromEntries(
+  Object.keys(CHOICES).map((name) => [`virtual_hardware.${name}`, nounOf(name)]),
 );
 
 export const cdromField = (spec) => ({ type: CHOICE, placeholder: "none", suggest: cdromNames, ...spec });
 
 function createField(name) {
-  const { label, suggest, isFlag, hint, createHint } = HARDWARE[name];
+  const { label, suggest, isFlag, hint, createHint } = CHOICES[name];
   const field = { name: `virtual_hardware.${name}`, label, hint: [hint, createHint].filter(Boolean).join(" ") };
   if (isFlag) return { ...field, ...YES_NO_OR_AUTOMATIC };
   return suggest ? { ...field, type: CHOICE, placeholder: "automatic", suggest } : field;
@@ -54,7 +54,7 @@ function createField(name) {
 
 export const virtualHardwareFields = () => [
   cdromField({ name: "cdroms[1]", label: "Second CD-ROM", hint: "Such as drivers." }),
-  ...Object.keys(HARDWARE)
+  ...Object.keys(CHOICES)
     .filter((name) => name !== "drives") // a CD-ROM brings them
     .map(createField),
   {
@@ -74,9 +74,9 @@ export function withCdromList({ cdroms, ...body }) {
 
 const isChangeable = ({ external, origin }) => !external && origin !== "adopted";
 
-export function changeableHardwareFields(instance) {
+export function changeableVirtualHardwareFields(instance) {
   if (!isChangeable(instance)) return [];
-  const fields = Object.entries(HARDWARE).map(([name, { label, suggest, isFlag, hint }]) => {
+  const fields = Object.entries(CHOICES).map(([name, { label, suggest, isFlag, hint }]) => {
     const value = instance.virtual_hardware[name] ?? undefined;
     const field = { name: `virtual_hardware.${name}`, label, hint, value };
     if (isFlag) return { ...field, type: FLAG };
@@ -89,13 +89,13 @@ export function changeableHardwareFields(instance) {
 export function changedReset(instance, body) {
   const wanted = Boolean(body.reset_variables);
   const isPending = Boolean(instance.pending_hardware?.reset_variables);
-  return wanted !== isPending || (wanted && changedHardware(instance, body)?.firmware) ? wanted : undefined;
+  return wanted !== isPending || (wanted && changedVirtualHardware(instance, body)?.firmware) ? wanted : undefined;
 }
 
 /** A form leaves out a flag that is off and a text that is empty, but the API keeps what is not named. */
-export function changedHardware(instance, { virtual_hardware: typed = {} }) {
+export function changedVirtualHardware(instance, { virtual_hardware: typed = {} }) {
   if (!isChangeable(instance)) return undefined;
-  const changed = Object.entries(HARDWARE)
+  const changed = Object.entries(CHOICES)
     .map(([name, { isFlag, empty }]) => [name, typed[name] ?? (isFlag ? false : empty)])
     .filter(([name, value]) => value !== undefined && value !== instance.virtual_hardware[name]);
   return changed.length ? Object.fromEntries(changed) : undefined;
@@ -106,22 +106,22 @@ function valueInWords([name, value]) {
   return value ? `${nounOf(name)} ${value}` : `no ${nounOf(name)}`;
 }
 
-export const pendingHardware = ({ pending_hardware: pending }) =>
+export const pendingVirtualHardware = ({ pending_hardware: pending }) =>
   Object.entries(pending).map(valueInWords).join(", ");
 
 /** The lines of an instance's page. They name only what differs from the guest of a cloud image. */
-export function hardwareLines({ virtual_hardware: hardware }) {
-  if (!hardware) return {};
-  const unless = (name, usual) => hardware[name] !== usual && hardware[name];
+export function virtualHardwareLines({ virtual_hardware: virtual }) {
+  if (!virtual) return {};
+  const unless = (name, usual) => virtual[name] !== usual && virtual[name];
   return {
     System: unless("os", "linux"),
     "Disk bus": unless("disk_bus", "virtio"),
     "Network card": unless("nic_model", "virtio"),
-    Firmware: hardware.firmware === "secure" ? "UEFI with Secure Boot" : hardware.firmware?.toUpperCase(),
-    TPM: hardware.tpm && "2.0",
+    Firmware: virtual.firmware === "secure" ? "UEFI with Secure Boot" : virtual.firmware?.toUpperCase(),
+    TPM: virtual.tpm && "2.0",
     Clock: unless("clock", "utc"),
-    "Serial number": hardware.serial,
-    Pointer: hardware.tablet && "a tablet",
-    "Cloud-init seed": hardware.seed === false && "none",
+    "Serial number": virtual.serial,
+    Pointer: virtual.tablet && "a tablet",
+    "Cloud-init seed": virtual.seed === false && "none",
   };
 }

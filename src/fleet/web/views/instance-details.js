@@ -2,7 +2,7 @@
 
 import { networksButton } from "../actions/interfaces.js";
 import { rateLines } from "../actions/rates.js";
-import { hardwareLines } from "../actions/virtual-hardware.js";
+import { virtualHardwareLines } from "../actions/virtual-hardware.js";
 import { settingsOf } from "../lib/addresses.js";
 import { el } from "../lib/dom.js";
 import { cpuList, duration, size } from "../lib/format.js";
@@ -42,7 +42,7 @@ const machine = (instance) =>
     Restarts: instance.restart === "on-failure" && "after a crash or a kernel panic",
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     ...(instance.hardware && heldHardware(instance.hardware)),
-    ...hardwareLines(instance),
+    ...virtualHardwareLines(instance),
     Origin: instance.origin !== "created" && instance.origin,
     Created: when(instance.created_at),
   });

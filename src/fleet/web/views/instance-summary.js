@@ -1,7 +1,7 @@
 // What an owner asks first about an instance. It fits one screen.
 
 import { notesButton } from "../actions/update.js";
-import { pendingHardware } from "../actions/virtual-hardware.js";
+import { pendingVirtualHardware } from "../actions/virtual-hardware.js";
 import { disksOf } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
 import { amount, size } from "../lib/format.js";
@@ -36,7 +36,7 @@ const overview = (instance, nameOfNetwork) =>
     "Memory use": instance.use && el("div.use", memoryUse(instance)),
     "After next start": [
       instance.pending_resize && el("p", size({ ...instance, ...instance.pending_resize.target })),
-      pendingHardware(instance),
+      pendingVirtualHardware(instance),
     ],
     Disks: disks(instance),
     "Last snapshot": lastSnapshot(instance),

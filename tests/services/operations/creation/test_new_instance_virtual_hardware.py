@@ -39,8 +39,8 @@ def without(*features):
     return tuple(set(Feature) - set(features))
 
 
-def update(ctx, made, **hardware):
-    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+def update(ctx, made, **virtual_hardware):
+    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": virtual_hardware}))
 
 
 def test_system_fills_in_only_what_the_request_leaves_out(ctx):

@@ -71,7 +71,11 @@ def test_bus_and_card_are_kept_or_replaced(bus: str, model: str, new_bus: str, n
 
 def test_options_outrank_the_description() -> None:
     data_disks = [{"name": "scsi0-1", "pool": "bulk"}, {"name": "new", "size_gb": 5}]
-    choices = {"fields": {"cpus": 8, "pool": "fast"}, "hardware": {"disk_bus": "virtio"}, "data_disks": data_disks}
+    choices = {
+        "fields": {"cpus": 8, "pool": "fast"},
+        "virtual_hardware": {"disk_bus": "virtio"},
+        "data_disks": data_disks,
+    }
     plan = planned(choices, disks=(disk("scsi0:0", "scsi"), disk("scsi0:1", "scsi"), disk("scsi0:2", "scsi")))
 
     request = plan.sized_request({})
@@ -126,7 +130,7 @@ def test_impossible_choice_of_disks_is_a_usage_error(choices: dict[str, Any]) ->
 def test_time_zone_is_never_guessed(of_guest: dict[str, Any]) -> None:
     assert "--clock Europe/Berlin" in planned(**of_guest).problems[0]
 
-    plan = planned({"hardware": {"clock": "Asia/Tokyo"}}, **of_guest)
+    plan = planned({"virtual_hardware": {"clock": "Asia/Tokyo"}}, **of_guest)
     assert (hardware_of(plan)["clock"], plan.problems) == ("Asia/Tokyo", [])
 
 
@@ -141,7 +145,7 @@ def test_owner_learns_that_the_tpm_is_new(firmware: str | None, has_tpm: bool) -
 def test_variables_come_along_only_to_their_own_firmware() -> None:
     assert planned(firmware="uefi", variables=FILE).variables == FILE
 
-    switched = planned({"hardware": {"firmware": "secure"}}, firmware="uefi", variables=FILE)
+    switched = planned({"virtual_hardware": {"firmware": "secure"}}, firmware="uefi", variables=FILE)
     missing = planned(firmware="uefi", variables=Unavailable("pvesm is not here"))
 
     assert (switched.variables, missing.variables, missing.problems) == (None, None, [])

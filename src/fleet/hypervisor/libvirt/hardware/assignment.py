@@ -30,7 +30,7 @@ UNREADABLE: Final = "the host's hardware cannot be read"
 
 
 @dataclass(frozen=True, slots=True)
-class GuestHardware:
+class HardwareAssigner:
     """The methods that take a connection or a domain may block, so use them only inside `LibvirtConnection.call`."""
 
     link: LibvirtConnection

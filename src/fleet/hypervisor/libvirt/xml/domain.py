@@ -39,7 +39,7 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
     put_interfaces,
     seed_version_in,
 )
-from fleet.hypervisor.libvirt.xml.present_virtual_hardware import present_hardware_in
+from fleet.hypervisor.libvirt.xml.present_virtual_hardware import present_virtual_hardware_in
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in, put_limits
 from fleet.hypervisor.libvirt.xml.revision import EXACT_REVISION, revision_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm
@@ -315,7 +315,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in metadata,
         has_uefi=bool(_nvram(domain)),
-        present_hardware=present_hardware_in(domain) if metadata and "adopted" not in metadata else {},
+        present_hardware=present_virtual_hardware_in(domain) if metadata and "adopted" not in metadata else {},
         had_tpm=TPM_MARK in metadata,
         seed_version=seed_version_in(metadata),
         has_new_machine_id=NEW_MACHINE_ID in metadata,

@@ -11,7 +11,7 @@ from fleet.hypervisor.libvirt.xml.virtual_hardware import cold_devices_in
 from fleet.model.guest_devices import GuestFirmware, GuestOs
 
 
-def present_hardware_in(domain: ET.Element) -> dict[str, Any]:
+def present_virtual_hardware_in(domain: ET.Element) -> dict[str, Any]:
     """Leave out what an operator has added. No update removes that, so it would stay pending for ever."""
     present = dict(applied_devices(metadata_of(domain)).stored())
     if present.get("os") == GuestOs.OTHER:  # its domain equals that of Linux

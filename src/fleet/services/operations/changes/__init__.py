@@ -1,1 +1,1 @@
-"""Changing an instance's size, hardware or settings."""
+"""Changing an instance's size, hardware, CD-ROMs or settings."""

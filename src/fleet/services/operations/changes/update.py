@@ -20,7 +20,7 @@ from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.update import HARDWARE_FIELDS, PLACEMENT_FIELDS, InstanceUpdate
+from fleet.model.update import PLACEMENT_FIELDS, VIRTUAL_HARDWARE_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.time_zones import require_known_clock
@@ -40,7 +40,7 @@ RESTART_FIELDS: Final = PLACEMENT_FIELDS | {
     "shutdown_seconds",
     "networks",
     *LIMIT_FIELDS,
-    *HARDWARE_FIELDS,
+    *VIRTUAL_HARDWARE_FIELDS,
 }
 SECOND_BOOT: Final = "cloud-init applies the first change of a guest's networks only at its second boot, so reboot it"
 NEXT_START: Final = "the guest gets these settings at its next start or reboot"
@@ -110,7 +110,7 @@ def update_instance(
     if "networks" in result.changed or "fixed_addresses" in result.changed:
         warnings += _network_warnings(result)
         warnings += outside_warnings(wanted.fixed_addresses, ctx.configuration().networks)
-    if not HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
+    if not VIRTUAL_HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
         warnings.append(NEXT_COLD_START)
     warnings += _firmware_warnings(result, wanted)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):

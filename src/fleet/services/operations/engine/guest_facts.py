@@ -94,8 +94,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts[SATA_DISKS] = [name[:FACT_LENGTH_MAX] for name in guest.sata_disks[:FACT_LENGTH_MAX]]
     if guest.io_thread:
         facts["io_thread"] = True
-    if hardware := present_virtual_hardware.as_fact(guest.virtual_hardware):
-        facts[present_virtual_hardware.FACT] = hardware
+    if present := present_virtual_hardware.as_fact(guest.virtual_hardware):
+        facts[present_virtual_hardware.FACT] = present
     if guest.tpm_trouble in set(TpmTrouble):
         facts[TPM_TROUBLE] = str(guest.tpm_trouble)
     return facts

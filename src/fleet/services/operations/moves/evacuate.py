@@ -163,11 +163,11 @@ def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskA
         overrides["portable_seed"] = True  # the guest adopts this version, as at any other start
     if ROOT in disk_actions.names(actions, DiskAction.KEPT):
         return definition_of(operation, instance, **overrides)
-    restored = _with_restored_hardware(operation, instance, actions)
+    restored = _as_restored(operation, instance, actions)
     return definition_from(operation, restored, snapshot_of(operation.leased, instance), **overrides)
 
 
-def _with_restored_hardware(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> InstanceView:
+def _as_restored(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> InstanceView:
     snapshot_uuid = EvacuationParams.of(operation.leased.params).snapshot
     return restored_virtual_hardware.after_evacuation(operation.db, instance, actions, snapshot_uuid)
 
@@ -218,9 +218,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     ids = _ids_afterwards(operation, instance, actions)
     if ids != instance.disk_ids:
         changes.append(InstanceChange(uuid=instance.uuid, disk_ids=ids))
-    if patch := restored_virtual_hardware.request_patch(
-        instance, _with_restored_hardware(operation, instance, actions)
-    ):
+    if patch := restored_virtual_hardware.request_patch(instance, _as_restored(operation, instance, actions)):
         changes.append(InstanceChange(uuid=instance.uuid, request_patch=patch))
     put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
     changes += [

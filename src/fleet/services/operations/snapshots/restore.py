@@ -242,7 +242,7 @@ def _kernel(image: Image | None) -> list[str]:
 @dataclass(frozen=True, slots=True)
 class RestoreJob:
     definition: Definition  # one with a problem makes the worker clean up and report it
-    changes_hardware: bool = False
+    changes_virtual_hardware: bool = False
 
 
 @operation_call("restore.begin", OperationKind.RESTORE)
@@ -264,13 +264,13 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     if instance.state is not InstanceState.STOPPED:
         return RestoreJob(Definition(None, f"its instance is in state {instance.state}"))
     size = instance.sizes.current._asdict()
-    restored = _with_restored_hardware(operation, instance)
+    restored = _as_restored(operation, instance)
     definition = definition_from(operation, restored, RestoreParams.of(leased.params).snapshot, **size)
-    changes_hardware = bool(restored_virtual_hardware.changes(instance, restored))
-    return RestoreJob(definition, changes_hardware=changes_hardware)
+    changes_virtual_hardware = bool(restored_virtual_hardware.changes(instance, restored))
+    return RestoreJob(definition, changes_virtual_hardware=changes_virtual_hardware)
 
 
-def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) -> InstanceView:
+def _as_restored(operation: HeldOperation, instance: InstanceView) -> InstanceView:
     only_disks = operation.leased.only_disks
     snapshot = disk_snapshots.get(operation.db, RestoreParams.of(operation.leased.params).snapshot)
     if snapshot is None or (only_disks is not None and ROOT not in only_disks):
@@ -301,7 +301,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     # The disk is replaced, whatever state the instance has by now.
     replaced = operation.change(
         descent=history.after_restore(operation.db, instance, operation.leased),
-        request_patch=restored_virtual_hardware.request_patch(instance, _with_restored_hardware(operation, instance)),
+        request_patch=restored_virtual_hardware.request_patch(instance, _as_restored(operation, instance)),
     )
     about = {"snapshot": snapshot_uuid, "name": None}
     if snapshot is not None:

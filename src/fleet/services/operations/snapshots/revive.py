@@ -87,7 +87,7 @@ def _definition(operation: HeldOperation, instance: InstanceView, params: Reviva
     }
     if params.starts and "interfaces" in instance.request:
         overrides["portable_seed"] = True  # the guest adopts this version, as at any other start
-    definition = definition_from(operation, _with_restored_hardware(operation, instance), params.snapshot, **overrides)
+    definition = definition_from(operation, _as_restored(operation, instance), params.snapshot, **overrides)
     if ROOT in restored or definition.spec is None:
         return definition
     if ROOT in new:
@@ -95,7 +95,7 @@ def _definition(operation: HeldOperation, instance: InstanceView, params: Reviva
     return replace(definition, spec=definition_of(operation, instance, **overrides).spec)
 
 
-def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) -> InstanceView:
+def _as_restored(operation: HeldOperation, instance: InstanceView) -> InstanceView:
     params = RevivalParams.of(operation.leased.params)
     if params.snapshot is None or ROOT not in (params.only_disks or ()):
         return instance
@@ -103,8 +103,8 @@ def _with_restored_hardware(operation: HeldOperation, instance: InstanceView) ->
     return instance if snapshot is None else restored_virtual_hardware.after_restore(operation.db, instance, snapshot)
 
 
-def _hardware_changes(operation: HeldOperation, instance: InstanceView) -> tuple[InstanceChange, ...]:
-    patch = restored_virtual_hardware.request_patch(instance, _with_restored_hardware(operation, instance))
+def _virtual_hardware_changes(operation: HeldOperation, instance: InstanceView) -> tuple[InstanceChange, ...]:
+    patch = restored_virtual_hardware.request_patch(instance, _as_restored(operation, instance))
     return (InstanceChange(uuid=instance.uuid, request_patch=patch),) if patch else ()
 
 
@@ -131,7 +131,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     back = with_missing_tpm(back, guest)
     snapshot = disk_snapshots.get(operation.db, params.snapshot) if params.snapshot else None
     event = operation.event("instance revived", "warning", snapshot=params.snapshot, name=snapshot and snapshot.name)
-    changes = (back, *plan.changes, *_hardware_changes(operation, instance))
+    changes = (back, *plan.changes, *_virtual_hardware_changes(operation, instance))
     return operation.settle(replace(plan, charge=SettleCharge(instance.uuid), changes=changes, events=(event,)))
 
 
@@ -141,10 +141,10 @@ def failed(operation: HeldOperation, error: Text) -> WorkResult:
     stored = operations.get(operation.db, operation.leased.uuid)  # `leased` may have the step from before this attempt
     has_disks = stored is not None and stored.step == CREATING_STEP
     plan = _with_new_disks(operation, instance) if has_disks else Plan()
-    hardware = _hardware_changes(operation, instance) if has_disks else ()
+    restored = _virtual_hardware_changes(operation, instance) if has_disks else ()
     state, why = operation.ending(error)
     noted = operation.change(states={InstanceState.ERROR}, error=f"its guest could not be brought back: {why}")
-    return operation.end(state, why, replace(plan, changes=(*plan.changes, *hardware, noted)))
+    return operation.end(state, why, replace(plan, changes=(*plan.changes, *restored, noted)))
 
 
 def _with_new_disks(operation: HeldOperation, instance: InstanceView) -> Plan:

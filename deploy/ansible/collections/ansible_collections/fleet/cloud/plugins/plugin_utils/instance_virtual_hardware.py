@@ -51,14 +51,16 @@ def require_cdroms(run: ModuleRun, names: Iterable[str]) -> bool:
 def requested(run: ModuleRun, replaced: Instance | None) -> dict[str, Any]:
     """Return these fields of a create. A replacement takes over what the play leaves out."""
     old = VirtualHardware.of({"virtual_hardware": replaced.virtual_hardware if replaced else {}})
-    hardware = old.stored()
+    virtual_hardware = old.stored()
     if old.os is not GuestOs.LINUX:  # its system would fill in other values than the usual ones
-        hardware = old.model_dump(mode="json", exclude_none=True)
+        virtual_hardware = old.model_dump(mode="json", exclude_none=True)
     if replaced and not replaced.image and run.options["image"]:
-        hardware = {name: value for name, value in hardware.items() if name not in _IMPLIED_BY_BLANK_DISK}
+        virtual_hardware = {
+            name: value for name, value in virtual_hardware.items() if name not in _IMPLIED_BY_BLANK_DISK
+        }
     return {
         "cdroms": wanted_cdroms(run, replaced),
-        "virtual_hardware": {**hardware, **run.given(*FIXED, *CHANGEABLE)},
+        "virtual_hardware": {**virtual_hardware, **run.given(*FIXED, *CHANGEABLE)},
     }
 
 
