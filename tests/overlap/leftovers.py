@@ -12,7 +12,7 @@ from tests.overlap.written_data import STORE, File
 
 def listed(world: World) -> Sequence[Leftover]:
     with patch.object(catalogue, "PARALLEL_PLACES", 1):  # the ledger has one connection
-        found = catalogue.survey(world.ctx).leftovers
+        found = catalogue.search(world.ctx).leftovers
     return sorted(found, key=lambda leftover: (leftover.name, leftover.pool or "", leftover.nodes))
 
 

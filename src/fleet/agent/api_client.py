@@ -27,13 +27,19 @@ from fleet.model.errors import (
     WorkerUnavailable,
 )
 from fleet.release import RELEASE
-from fleet.services.base.calls import Lane, NodeCall, P, R
+from fleet.services.base.calls import NodeCall, NodeCallLane, P, R
 from fleet.telemetry import get_logger
 
 CONNECT_SECONDS: Final = 2.0
 CONNECT_SECONDS_MAX: Final = 8.0  # a busy API must not spend its time on handshakes that the nodes have given up
 # A heartbeat must get past two frozen hosts before its lease expires.
-ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0, Lane.STORE: 30.0}
+ANSWER_SECONDS: Final = {
+    NodeCallLane.HEARTBEAT: 4.0,
+    NodeCallLane.NORMAL: 15.0,
+    NodeCallLane.SLOW: 30.0,
+    NodeCallLane.POLL: 15.0,
+    NodeCallLane.STORE: 30.0,
+}
 TRANSFER_SILENCE_SECONDS: Final = 120.0  # the API syncs a large file to its store
 # Every host would give these answers. After any other error, the next host gets the call.
 FINAL_ERRORS: Final = {
@@ -70,10 +76,10 @@ class NodeApiClient:
 
     def fetch(self, path: str) -> bytes:
         """Like `call`, for some MiB at a path below the node's."""
-        return self._ask_hosts(path, None, lane=Lane.STORE, what="the download from the API", decode=bytes)
+        return self._ask_hosts(path, None, lane=NodeCallLane.STORE, what="the download from the API", decode=bytes)
 
     def _ask_hosts(
-        self, below_node: str, body: bytes | None, *, lane: Lane, what: str, decode: Callable[[bytes], R]
+        self, below_node: str, body: bytes | None, *, lane: NodeCallLane, what: str, decode: Callable[[bytes], R]
     ) -> R:
         method = "GET" if body is None else "POST"
         path = f"/nodes/{self._node}/{below_node}"

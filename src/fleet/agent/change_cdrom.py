@@ -14,7 +14,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if isinstance(job, WorkResult):
         return job
     if job.sleeping:  # its saved memory knows the old CD-ROM
-        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(change_cdrom.failed, why))
+        return sleep.restore_first(attempt, job.boot_spec, lambda why: attempt.call(change_cdrom.failed, why))
     result = _change(attempt, job.spec, CdromParams.of(attempt.leased.params).drive)
     update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     return result

@@ -21,7 +21,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     needs_qemu = job.running or job.sleeping
     attempt.require_storage(only_deletes=attempt.leased.kind is OperationKind.REMOVE_DISK and not needs_qemu)
     if job.sleeping:  # its saved memory has the old devices
-        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(data_disks.failed, why))
+        return sleep.restore_first(attempt, job.boot_spec, lambda why: attempt.call(data_disks.failed, why))
     result = _carry_out(attempt, job, DiskChange.of(attempt.leased.params))
     update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     return result
@@ -60,7 +60,7 @@ def _prepare(attempt: OperationAttempt, job: DiskJob, disk: Disk) -> None:
         attempt.driver.release_disk(attempt.instance_uuid, disk.name, never if is_repeat else attempt.cancelled)
         attempt.fault("worker_after_hypervisor_release_disk")
     elif kind is OperationKind.RESIZE_DISK and job.running:
-        resize.keep_restart(attempt, job.equipment, [disk])
+        resize.keep_restart(attempt, job.boot_spec, [disk])
     elif kind is OperationKind.ADD_DISK and not is_repeat and _is_defined(attempt, disk):
         raise refused(f"the domain has a disk {disk.name} that the ledger lacks; see `fleet ctl audit-domains`")
 

@@ -10,7 +10,7 @@ from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import ProgressReport
 from fleet.services.operations.boot import boot_settings, hardware
-from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.boot.hardware import BootSpec
 from fleet.telemetry import get_logger, logged_errors
 
 ASK_AGAIN_SECONDS: Final = 2.0
@@ -19,32 +19,32 @@ QUESTIONS_MAX: Final = 40  # they outlast the minute between two samples
 _log = get_logger(__name__)
 
 
-def start(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+def start(attempt: OperationAttempt, boot_spec: BootSpec | None) -> None:
     """Start or restore the guest's own system."""
-    boot(attempt, equipment, partial(attempt.driver.start, attempt.instance_uuid, attempt.start_progress))
+    boot(attempt, boot_spec, partial(attempt.driver.start, attempt.instance_uuid, attempt.start_progress))
 
 
-def start_from_cdrom(attempt: OperationAttempt, equipment: Equipment | None) -> None:
-    if equipment is not None:
-        cdroms.fetch(attempt, equipment.spec.cdrom_in(1))
-    boot(attempt, equipment, partial(attempt.driver.start_from_cdrom, attempt.instance_uuid, attempt.start_progress))
+def start_from_cdrom(attempt: OperationAttempt, boot_spec: BootSpec | None) -> None:
+    if boot_spec is not None:
+        cdroms.fetch(attempt, boot_spec.spec.cdrom_in(1))
+    boot(attempt, boot_spec, partial(attempt.driver.start_from_cdrom, attempt.instance_uuid, attempt.start_progress))
 
 
-def boot(attempt: OperationAttempt, equipment: Equipment | None, power_on: Callable[[], None]) -> None:
+def boot(attempt: OperationAttempt, boot_spec: BootSpec | None, power_on: Callable[[], None]) -> None:
     """The guest gets other cores and pages if the host has lost its own."""
     try:
-        _equip(attempt, equipment)
-        attempt.fault("worker_after_hypervisor_equip")
+        _prepare(attempt, boot_spec)
+        attempt.fault("worker_after_hypervisor_prepare_boot")
         power_on()
     except HypervisorError as error:
-        if error.fault is not Fault.HARDWARE_CHANGED or equipment is None or _has_process(attempt):
+        if error.fault is not Fault.HARDWARE_CHANGED or boot_spec is None or _has_process(attempt):
             raise
         replacement = _await_replacement(attempt, error.detail)
         if replacement is None:
             raise
-        _equip(attempt, replacement)
+        _prepare(attempt, replacement)
         power_on()
-    if equipment is not None and equipment.spec.variables_reset:  # this ends the request for that reset
+    if boot_spec is not None and boot_spec.spec.variables_reset:  # this ends the request for that reset
         update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
 
 
@@ -57,18 +57,18 @@ def renew_networks(attempt: OperationAttempt) -> None:
     attempt.renew_lease()  # its loss may be the error that was only logged
 
 
-def _equip(attempt: OperationAttempt, equipment: Equipment | None) -> None:
-    if equipment is not None:
-        if equipment.problem is not None:
-            fault = Fault.HARDWARE_CHANGED if equipment.is_replaceable else Fault.REFUSED
-            raise HypervisorError(fault, equipment.problem)
-        obstacle = passthrough.first_obstacle(equipment.spec)
+def _prepare(attempt: OperationAttempt, boot_spec: BootSpec | None) -> None:
+    if boot_spec is not None:
+        if boot_spec.problem is not None:
+            fault = Fault.HARDWARE_CHANGED if boot_spec.is_replaceable else Fault.REFUSED
+            raise HypervisorError(fault, boot_spec.problem)
+        obstacle = passthrough.first_obstacle(boot_spec.spec)
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
-            raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
-        attempt.driver.assign(equipment.spec)
-        attempt.driver.put_virtual_hardware(cdroms.fetch_or_eject(attempt, equipment.spec))
-        tpm.provide(attempt, equipment.spec)
-        update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, equipment.spec.record)
+            raise refused(f"{boot_spec.spec.name} cannot start: {obstacle}")
+        attempt.driver.assign(boot_spec.spec)
+        attempt.driver.put_virtual_hardware(cdroms.fetch_or_eject(attempt, boot_spec.spec))
+        tpm.provide(attempt, boot_spec.spec)
+        update.apply_networks(attempt.control, attempt.driver, attempt.instance_uuid, boot_spec.spec.record)
 
 
 def _has_process(attempt: OperationAttempt) -> bool:
@@ -76,7 +76,7 @@ def _has_process(attempt: OperationAttempt) -> bool:
     return domain is not None and domain.state.holds_capacity
 
 
-def _await_replacement(attempt: OperationAttempt, error: str) -> Equipment | None:
+def _await_replacement(attempt: OperationAttempt, error: str) -> BootSpec | None:
     """None: the node has sent no sample in time."""
     worker = attempt.worker
     failed_at = worker.monotonic()

@@ -105,7 +105,7 @@ class _FinishRequest:
 def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     is_offline = _goes_on_offline(attempt, job)
     if job.sleeping and not is_offline:  # libvirt does not move saved memory
-        return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(migrate.abort, why))
+        return sleep.restore_first(attempt, job.boot_spec, lambda why: attempt.call(migrate.abort, why))
     attempt.worker.free_slot()  # a copy can take hours, and has its own limit
     attempt.fault("worker_before_hypervisor_migrate")
     # The driver is called even without a destination, because the guest may have left in an earlier attempt.
@@ -207,9 +207,9 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         return attempt.retry(error.detail)
     if state is None:
         return attempt.call(migrate.missing)
-    if job.equipment is not None and not is_offline:
+    if job.boot_spec is not None and not is_offline:
         with logged_errors(_log, "hardware.not_assigned", instance_id=uuid):  # its start tries again
-            driver.assign(job.equipment.spec)
+            driver.assign(job.boot_spec.spec)
     with logged_errors(_log, "guests.not_confined", instance_id=uuid):  # the source may not know this node's CPUs
         driver.confine_guests()
     if is_offline:

@@ -26,7 +26,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return job
     if job.guest.sleeping and not job.is_interrupted:  # its saved memory names the old volume
         attempt.require_storage()
-        return sleep.restore_first(attempt, job.guest.equipment, lambda why: attempt.call(move_disk.failed, why))
+        return sleep.restore_first(attempt, job.guest.boot_spec, lambda why: attempt.call(move_disk.failed, why))
     try:
         result = _carry_out(attempt, job)
     except HypervisorError as error:

@@ -14,7 +14,7 @@ from fleet.model.operation import WorkResult
 from fleet.model.operation_params import PowerParams
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import CutCause
-from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.power import power
 from fleet.services.operations.power.power import PowerJob
@@ -34,7 +34,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if job.sleeping and not leased.forced:  # a stop needs this too: the memory may hold unwritten data
         attempt.require_storage()
         return sleep.restore_first(
-            attempt, job.equipment, lambda why: attempt.call(power.failed, why, still_asleep=True)
+            attempt, job.boot_spec, lambda why: attempt.call(power.failed, why, still_asleep=True)
         )
     if leased.discards_memory:
         try:
@@ -58,10 +58,10 @@ def run(attempt: OperationAttempt) -> WorkResult:
         elif leased.kind is OperationKind.STOP:
             attempt.driver.stop(uuid, force=leased.forced, cancelled=cancelled, grace=grace)
         elif leased.forced:
-            _cycle_power(attempt, job.equipment)
+            _cycle_power(attempt, job.boot_spec)
         elif _awaits_start(attempt, job):  # only a new QEMU process reads the new definition
             attempt.driver.stop(uuid, cancelled=cancelled, grace=grace)
-            hardware.start(attempt, job.equipment)
+            hardware.start(attempt, job.boot_spec)
         else:
             attempt.driver.reboot(uuid, cancelled, grace)
     except HypervisorError as error:
@@ -85,9 +85,9 @@ def _start(attempt: OperationAttempt, job: PowerJob) -> None:
             attempt.driver.stop(attempt.instance_uuid, force=True)  # only a new process reads a new seed
         hardware.renew_networks(attempt)
     if PowerParams.of(attempt.leased.params).from_disc:
-        hardware.start_from_cdrom(attempt, job.equipment)
+        hardware.start_from_cdrom(attempt, job.boot_spec)
     else:
-        hardware.start(attempt, job.equipment)
+        hardware.start(attempt, job.boot_spec)
 
 
 def _require_ready(attempt: OperationAttempt, job: PowerJob) -> None:
@@ -124,24 +124,24 @@ def _awaits_start(attempt: OperationAttempt, job: PowerJob) -> bool:
     """Whether the guest has a pending resize, an outdated seed, other virtual hardware, or a disk without a port."""
     if job.sizes and job.sizes.is_pending:
         return True
-    if job.equipment and not attempt.driver.put_virtual_hardware(job.equipment.spec):
+    if job.boot_spec and not attempt.driver.put_virtual_hardware(job.boot_spec.spec):
         return True
-    record = job.equipment.spec.record if job.equipment else None
+    record = job.boot_spec.spec.record if job.boot_spec else None
     if (
         record
         and record.request.get("interfaces")
         and not attempt.driver.change_networks(attempt.instance_uuid, record)
     ):
         return True
-    domain = attempt.domain() if job.equipment and job.equipment.spec.data_disks else None
+    domain = attempt.domain() if job.boot_spec and job.boot_spec.spec.data_disks else None
     return domain is not None and bool(domain.detached_disks)
 
 
-def _cycle_power(attempt: OperationAttempt, equipment: Equipment | None) -> None:
+def _cycle_power(attempt: OperationAttempt, boot_spec: BootSpec | None) -> None:
     """A new process leads out of every state, unlike a reset, and reads the definition of a pending resize."""
     attempt.progress(ProgressReport("powering off"))
     attempt.driver.stop(attempt.instance_uuid, force=True)
     attempt.fault("worker_after_hypervisor_power_off")
     attempt.renew_lease()  # a delete or an evacuation may have come meanwhile
     attempt.progress(ProgressReport("starting"))
-    hardware.start(attempt, equipment)
+    hardware.start(attempt, boot_spec)

@@ -28,11 +28,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if isinstance(job, WorkResult):
         return job
     if job.guest.sleeping:
-        return sleep.restore_first(attempt, job.guest.equipment, lambda why: attempt.call(repair_disks.failed, why))
+        return sleep.restore_first(attempt, job.guest.boot_spec, lambda why: attempt.call(repair_disks.failed, why))
     try:
         safeguard.require_safe(attempt)
         if job.guest.running:
-            resize.keep_restart(attempt, job.guest.equipment, job.unconfirmed)
+            resize.keep_restart(attempt, job.guest.boot_spec, job.unconfirmed)
         domain = attempt.domain()
         made_anew = [disk.name for disk in job.unconfirmed if domain and domain.disk_named(disk.name) is None]
         detached = domain.detached_disks if domain else ()

@@ -23,7 +23,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.take_slot()
         attempt.fault("worker_before_hypervisor_rescue")
         attempt.renew_lease()
-        hardware.boot(attempt, job.equipment, partial(attempt.driver.rescue, spec, attempt.start_progress, cancelled))
+        hardware.boot(attempt, job.boot_spec, partial(attempt.driver.rescue, spec, attempt.start_progress, cancelled))
     except HypervisorError as error:
         waits = attempt.call(disk_waits.wait_for_lock, error.detail) if error.fault is Fault.DISK_LOCKED else None
         if waits is not None:

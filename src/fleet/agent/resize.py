@@ -18,7 +18,7 @@ from fleet.model.operation_params import ResizeParams
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.changes import resize
 from fleet.services.operations.changes.resize import ResizeJob
 from fleet.telemetry import get_logger, logged_errors
@@ -68,10 +68,10 @@ def _change_domain(attempt: OperationAttempt, job: ResizeJob) -> str | None:
     attempt.renew_lease()
     try:
         if job.running:
-            keep_restart(attempt, job.equipment, with_root(size.disk_gb))
+            keep_restart(attempt, job.boot_spec, with_root(size.disk_gb))
             attempt.worker.free_slot()  # the guest may be slow to give up vCPUs and memory
-        elif job.equipment is not None:
-            driver.assign(job.equipment.spec)
+        elif job.boot_spec is not None:
+            driver.assign(job.boot_spec.spec)
         driver.resize(uuid, size, attempt.cancelled)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
@@ -81,7 +81,7 @@ def _change_domain(attempt: OperationAttempt, job: ResizeJob) -> str | None:
     return None
 
 
-def keep_restart(attempt: OperationAttempt, equipment: Equipment | None, wanted: Sequence[Disk]) -> None:
+def keep_restart(attempt: OperationAttempt, boot_spec: BootSpec | None, wanted: Sequence[Disk]) -> None:
     """Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it."""
     domain = attempt.domain()
     if domain is None:
@@ -90,7 +90,7 @@ def keep_restart(attempt: OperationAttempt, equipment: Equipment | None, wanted:
     grows = any(disk.size_gb > sizes_gb.get(disk.name, disk.size_gb) for disk in wanted)
     if domain.stopped_by == StopCause.HOST:
         hardware.renew_networks(attempt)
-        hardware.start(attempt, equipment)
+        hardware.start(attempt, boot_spec)
     elif domain.stopped_by == StopCause.CRASHED and domain.restarts and grows:
         # Starting it here would bypass the delay and the limit of its restarts.
         raise refused("the guest has just crashed; resize it again after its restart")

@@ -17,7 +17,7 @@ from fleet.model.idleness import AwakeInstance, IdleTimer
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.power import sleep
 from fleet.telemetry import get_logger, logged_errors
@@ -92,7 +92,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 
 
 def restore_first(
-    attempt: OperationAttempt, equipment: Equipment | None, give_up: Callable[[str], WorkResult]
+    attempt: OperationAttempt, boot_spec: BootSpec | None, give_up: Callable[[str], WorkResult]
 ) -> WorkResult:
     """Restore a sleeping guest. The operation's next attempt finds a running instance."""
     attempt.require_sole_writer(attempt.leased.pools)
@@ -100,7 +100,7 @@ def restore_first(
     attempt.progress(ProgressReport("restoring its memory"))
     attempt.worker.free_slot()  # reading the memory can take minutes
     try:
-        hardware.start(attempt, equipment)
+        hardware.start(attempt, boot_spec)
     except HypervisorError as error:
         may_wait = attempt.leased.kind is OperationKind.START and error.fault is Fault.DISK_LOCKED
         if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):

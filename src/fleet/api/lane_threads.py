@@ -6,11 +6,17 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 
-THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2, Lane.STORE: 2}
+THREADS: Final = {
+    NodeCallLane.HEARTBEAT: 2,
+    NodeCallLane.NORMAL: 4,
+    NodeCallLane.SLOW: 2,
+    NodeCallLane.POLL: 2,
+    NodeCallLane.STORE: 2,
+}
 """Each has a database connection."""
-URGENT: Final = (Lane.HEARTBEAT, Lane.NORMAL)
+URGENT: Final = (NodeCallLane.HEARTBEAT, NodeCallLane.NORMAL)
 """A queue in the other lanes does not mean that time is short."""
 
 
@@ -23,9 +29,9 @@ class LaneThreads:
 
     def __init__(self) -> None:
         self._pools = {lane: ThreadPoolExecutor(threads, f"calls-{lane.name}") for lane, threads in THREADS.items()}
-        self._unanswered: Counter[Lane] = Counter()
+        self._unanswered: Counter[NodeCallLane] = Counter()
 
-    async def run(self, lane: Lane, call: Callable[[], bytes]) -> bytes:
+    async def run(self, lane: NodeCallLane, call: Callable[[], bytes]) -> bytes:
         self._unanswered[lane] += 1
         try:
             return await asyncio.wrap_future(self._pools[lane].submit(call))

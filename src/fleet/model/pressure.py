@@ -22,7 +22,8 @@ STATE_METRICS: Final = frozenset({*FLAGS.values(), *COUNTS.values()})
 ENDING_LEVEL: Final = 0.5
 ENDING_SHARE: Final = 0.4
 GAP_SECONDS: Final = 180
-RIVAL_THREADS: Final = 0.25  # if the other guests together want no more, the most starved one is alone on its node
+# If the other guests together want no more, the most starved one is alone on its node.
+OTHER_GUESTS_THREADS: Final = 0.25
 
 
 def short_of_cpu(
@@ -37,7 +38,7 @@ def short_of_cpu(
     wanted = load.guests_cpu_use + load.guests_cpu_wait
     is_busy = 100 * load.cpu_busy >= config.pressure_cpu_busy_percent * load.cpu_capacity
     guests_wait = 100 * load.guests_cpu_wait >= level * config.pressure_cpu_wait_percent * wanted
-    return is_busy and guests_wait and wanted - _wanted_by_most_starved(guests) > RIVAL_THREADS
+    return is_busy and guests_wait and wanted - _wanted_by_most_starved(guests) > OTHER_GUESTS_THREADS
 
 
 def _wanted_by_most_starved(guests: Iterable[GuestLoad]) -> float:

@@ -35,7 +35,7 @@ from fleet.model.sizes import GuestSizes, Size
 from fleet.release import RELEASE
 from fleet.services.access.authentication import Authenticator, Caller
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
-from fleet.services.base.calls import CALLS, Lane
+from fleet.services.base.calls import CALLS, NodeCallLane
 from fleet.services.inventory import node_tokens
 from fleet.services.operations.changes import resize
 from fleet.services.operations.creation import create, fork
@@ -297,8 +297,8 @@ def test_heartbeat_passes_busy_threads_and_rate_limit(rig: Rig) -> None:
     for _ in range(TOKENS_MAX):
         failures.token_failed("127.0.0.1")
     finish = threading.Event()
-    for _ in range(THREADS[Lane.NORMAL]):
-        app.state.lane_threads._pools[Lane.NORMAL].submit(finish.wait)
+    for _ in range(THREADS[NodeCallLane.NORMAL]):
+        app.state.lane_threads._pools[NodeCallLane.NORMAL].submit(finish.wait)
     try:
         assert [anyio.run(renew, sent) for sent in (token + "x", token)] == [429, 200]
     finally:

@@ -184,9 +184,9 @@ class Site:
         return error
 
     def leftover_disks(self):
-        survey = catalogue.survey(self.rig.context)
-        assert survey.unanswered == {}
-        return [leftover for leftover in survey.leftovers if leftover.disks]
+        found = catalogue.search(self.rig.context)
+        assert found.unanswered == {}
+        return [leftover for leftover in found.leftovers if leftover.disks]
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.libvirt import domain_list
-from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, LibvirtConnection, LibvirtLane, destroy
 from fleet.model.domain import DomainState
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import Fault, HypervisorError
@@ -116,13 +116,15 @@ def test_call_that_gave_up_waiting_for_its_turn_never_runs(host_packages, second
         ran.append("holder")
         release.wait(SECONDS_MAX)
 
-    holders = [in_thread("slow", partial(link.call, hold, lane=Lane.JOB)) for _ in range(LANE_WIDTHS[Lane.JOB])]
+    holders = [
+        in_thread("slow", partial(link.call, hold, lane=LibvirtLane.JOB)) for _ in range(LANE_WIDTHS[LibvirtLane.JOB])
+    ]
     wait_until(lambda: len(ran) == len(holders), seconds=SECONDS_MAX, what="a full lane")
 
     with pytest.raises(HypervisorError) as caught:
-        link.call(lambda _: ran.append("late"), seconds, lane=Lane.JOB, cancelled=cancelled)
+        link.call(lambda _: ran.append("late"), seconds, lane=LibvirtLane.JOB, cancelled=cancelled)
     release.set()
-    link.call(lambda _: ran.append("next"), lane=Lane.JOB)
+    link.call(lambda _: ran.append("next"), lane=LibvirtLane.JOB)
 
     assert caught.value.fault is fault
     assert caught.value.by_request is (fault is Fault.TIMED_OUT)  # a full lane is no fault of the node
@@ -132,7 +134,7 @@ def test_call_that_gave_up_waiting_for_its_turn_never_runs(host_packages, second
 @pytest.mark.system
 def test_hanging_guests_cost_no_list(libvirt_host, host_packages, tmp_path, monkeypatch):
     libvirt = load_binding(host_packages)
-    monkeypatch.setitem(LANE_WIDTHS, Lane.STATS, 1)
+    monkeypatch.setitem(LANE_WIDTHS, LibvirtLane.STATS, 1)
     monkeypatch.setattr(domain_list, "SIZES_SECONDS", 0.2)
     driver = open_driver(libvirt_host.uri, tmp_path)
     for number in range(2):
@@ -170,7 +172,7 @@ def test_destroy_waits_longer_for_more_memory(host_packages, monkeypatch):
 def test_stalled_domains_leave_room_in_a_lane_and_get_no_statistics(host_packages, tmp_path):
     libvirt = load_binding(host_packages)
     driver = open_driver(TEST_DRIVER, tmp_path)
-    *holders, late = [uuid_of(number) for number in range(LANE_WIDTHS[Lane.GUEST] + 1)]
+    *holders, late = [uuid_of(number) for number in range(LANE_WIDTHS[LibvirtLane.GUEST] + 1)]
     link = LibvirtConnection(TEST_DRIVER, lambda: ["default"])
     release = threading.Event()
     held = []
@@ -184,12 +186,12 @@ def test_stalled_domains_leave_room_in_a_lane_and_get_no_statistics(host_package
             driver.create(DomainSpec(uuid=uuid, name="web", cpus=1, memory_mb=16, disk_gb=1))
         assert link.call(partial(link.stats_without_stalled, groups=libvirt.VIR_DOMAIN_STATS_STATE, flags=0)) == []
         for uuid in holders:
-            in_thread("slow", partial(link.on_domain, uuid, hold, lane=Lane.GUEST))
+            in_thread("slow", partial(link.on_domain, uuid, hold, lane=LibvirtLane.GUEST))
         wait_until(lambda: len(held) == len(holders), seconds=SECONDS_MAX, what="a full lane")
 
         with pytest.raises(HypervisorError, match="earlier calls"):
-            link.on_domain(late, hold, 0.1, lane=Lane.GUEST)
-        assert link.call(lambda _: "ran", SECONDS_MAX, lane=Lane.GUEST, uuid=uuid_of(99)) == "ran"
+            link.on_domain(late, hold, 0.1, lane=LibvirtLane.GUEST)
+        assert link.call(lambda _: "ran", SECONDS_MAX, lane=LibvirtLane.GUEST, uuid=uuid_of(99)) == "ran"
     finally:
         release.set()
         remove_domains(libvirt.open(TEST_DRIVER))

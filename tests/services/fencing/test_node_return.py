@@ -422,7 +422,7 @@ def test_last_resort_takes_only_what_fits_nowhere_else(site):
 def test_evacuation_and_its_forecast_use_the_last_resort_but_a_create_does_not(site):
     home = leave_only_the_last_resort(site)
     assert home not in Forecaster(site.context, site.devices).find()
-    assert node_losses.take(site.context).stranded == []
+    assert node_losses.assess(site.context).stranded == []
 
     site.silence(home)
     site.watch()

@@ -51,7 +51,7 @@ class Post:
         self.db.unit(lambda conn: AGE.run(conn, us=after_seconds * 1_000_000))
         self.sent = []
         self.courier.turn(self.lease)
-        wait_until(lambda: not self.courier.lanes.busy(), seconds=60, what="the end of the attempts")
+        wait_until(lambda: not self.courier.threads.busy(), seconds=60, what="the end of the attempts")
         return [subject for _, subject in self.sent]
 
     def troubles(self):
@@ -106,7 +106,7 @@ def test_hanging_target_delays_no_other_and_is_a_condition(post):
     post.queue("a")
     post.queue("b", target="json-2")
     post.courier.turn(post.lease)
-    wait_until(lambda: len(post.sent) == 2 and post.courier.lanes.busy() == {"json-1"}, seconds=60, what="json-2")
+    wait_until(lambda: len(post.sent) == 2 and post.courier.threads.busy() == {"json-1"}, seconds=60, what="json-2")
     post.db.unit(lambda conn: AGE.run(conn, us=121_000_000))
     post.courier.turn(post.lease)
 
@@ -114,7 +114,7 @@ def test_hanging_target_delays_no_other_and_is_a_condition(post):
         "target_failing:json-1": "The notification target json-1 is slow, and its messages are late."
     }
     release.set()
-    wait_until(lambda: not post.courier.lanes.busy(), seconds=60, what="json-1")
+    wait_until(lambda: not post.courier.threads.busy(), seconds=60, what="json-1")
     assert sorted(post.sent) == ["json-1", "json-2"]
 
 

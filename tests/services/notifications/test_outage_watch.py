@@ -52,7 +52,7 @@ class Host:
             if restarts:
                 self.restart()
             self.watch.turn()
-            wait_until(lambda: not self.watch.lanes.busy(), seconds=60, what="the end of the attempts")
+            wait_until(lambda: not self.watch.threads.busy(), seconds=60, what="the end of the attempts")
             self.clock += 60
 
 

@@ -14,7 +14,7 @@ from fleet.model.request import Reason
 from fleet.model.units import MIB
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request
-from fleet.services.tasks.planned_moves import Survey
+from fleet.services.tasks.planned_moves import PlacedInstances
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.block_setup import BlockSite
 
@@ -38,7 +38,7 @@ def test_root_disk_in_a_network_pool_needs_no_room_for_its_base(db, tmp_path, ne
     reader = GuestReader(db, frame)
     reader.read([site.ids["a"]])
     [guest] = reader.guests_by_node.guests["a"]
-    [resident] = Survey(site.ctx, frame).layout.residents
+    [resident] = PlacedInstances(site.ctx, frame).layout.residents
 
     assert evacuation.image_needs.size_mb == expected_mb
     assert guest.needs.request.image_needs.size_mb == expected_mb

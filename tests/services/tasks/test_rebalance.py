@@ -430,7 +430,7 @@ def test_make_room_says_when_its_search_ends_early(fragmented: Cluster, monkeypa
 
 
 def test_make_room_reads_no_instances_for_a_request_that_fits(fleet: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(planned_moves, "Survey")
+    monkeypatch.delattr(planned_moves, "PlacedInstances")
     assert not make_room.preview(fleet.context, "system", InstanceRequest(**LARGE)).moves
 
 

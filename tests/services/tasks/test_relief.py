@@ -79,7 +79,7 @@ def test_the_expected_duration_includes_the_wait_between_two_guests_of_a_node(fl
 def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet, monkeypatch):
     measure(fleet, 2)
     with monkeypatch.context() as patch:
-        patch.delattr(planned_moves, "Survey")  # a calm fleet is not read
+        patch.delattr(planned_moves, "PlacedInstances")  # a calm fleet is not read
         assert tick(fleet) is None
     measure(fleet, 4)
     task = tick(fleet)

@@ -10,7 +10,7 @@ from fleet.model.domain import DomainState
 from fleet.model.domain_spec import DomainSpec
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
-from fleet.services.operations.boot.hardware import Equipment
+from fleet.services.operations.boot.hardware import BootSpec
 from tests.support.hosts.sysfs_tree import SysfsTree
 
 CARD = "0000:3b:00.0"
@@ -24,8 +24,8 @@ def test_start_does_not_ask_libvirt_for_a_card_that_the_host_uses(tmp_path, monk
     attempt.domain().state = DomainState.SHUT_OFF
 
     with pytest.raises(HypervisorError, match=f"train cannot start: GPU {CARD} is held by a host process"):
-        hardware.start(attempt, Equipment(replace(spec, gpu_holders={"a": CardHolder.PROCESS})))
+        hardware.start(attempt, BootSpec(replace(spec, gpu_holders={"a": CardHolder.PROCESS})))
 
     attempt.driver.start.assert_not_called()
-    hardware.start(attempt, Equipment(spec))
+    hardware.start(attempt, BootSpec(spec))
     attempt.driver.start.assert_called_once()

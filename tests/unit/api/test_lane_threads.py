@@ -4,18 +4,18 @@ import threading
 import pytest
 
 from fleet.api.lane_threads import THREADS, LaneThreads
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 
 WAIT_SECONDS = 30
 
 
 def test_queued_calls_run_while_the_event_loop_is_held_up() -> None:
-    count = 3 * THREADS[Lane.NORMAL]
+    count = 3 * THREADS[NodeCallLane.NORMAL]
     finished = threading.Semaphore(0)
 
     async def queue_calls_and_block() -> bool:
         threads = LaneThreads()
-        calls = [asyncio.create_task(threads.run(Lane.NORMAL, finished.release)) for _ in range(count)]
+        calls = [asyncio.create_task(threads.run(NodeCallLane.NORMAL, finished.release)) for _ in range(count)]
         await asyncio.sleep(0)
         have_all_run = all(finished.acquire(timeout=WAIT_SECONDS) for _ in range(count))
         await asyncio.gather(*calls)
@@ -25,9 +25,15 @@ def test_queued_calls_run_while_the_event_loop_is_held_up() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lane", "is_urgent"), [(Lane.HEARTBEAT, True), (Lane.NORMAL, True), (Lane.SLOW, False), (Lane.POLL, False)]
+    ("lane", "is_urgent"),
+    [
+        (NodeCallLane.HEARTBEAT, True),
+        (NodeCallLane.NORMAL, True),
+        (NodeCallLane.SLOW, False),
+        (NodeCallLane.POLL, False),
+    ],
 )
-def test_only_a_queue_of_urgent_calls_makes_tenants_wait(lane: Lane, is_urgent: bool) -> None:
+def test_only_a_queue_of_urgent_calls_makes_tenants_wait(lane: NodeCallLane, is_urgent: bool) -> None:
     finish = threading.Event()
 
     async def behind_after_each_call() -> list[bool]:

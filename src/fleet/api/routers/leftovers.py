@@ -66,10 +66,10 @@ async def list_leftovers(
     """List the disks that were set aside and the files without an owner, oldest first. This asks the nodes."""
 
     def work() -> LeftoversAnswer:
-        survey = catalogue.survey(ctx, node)
+        found = catalogue.search(ctx, node)
         now_us = cluster.now_us(ctx.database)
-        items = [LeftoverAnswer.of(leftover, **_measures(leftover, now_us)) for leftover in survey.leftovers]
-        return LeftoversAnswer(items=items, unanswered=dict(survey.unanswered), control_host=survey.control_host)
+        items = [LeftoverAnswer.of(leftover, **_measures(leftover, now_us)) for leftover in found.leftovers]
+        return LeftoversAnswer(items=items, unanswered=dict(found.unanswered), control_host=found.control_host)
 
     return await run_sync(work, limiter=_searches)
 

@@ -14,7 +14,7 @@ from fleet.model.input_errors import invalid
 from fleet.services.access import node_releases
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.audit import domain_comparison, safeguard
-from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
+from fleet.services.base.calls import CALLS, NodeCall, NodeCallLane, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations.boot import missing_cdroms
@@ -65,7 +65,7 @@ async def run_call(request: Request) -> Response:
         scope = NodeScope(state.node_database, state.context, caller.node, caller.node_id)
         return to_json(call.run(scope, **_arguments(call, body)))
 
-    lane = Lane.NORMAL if call is None else call.lane
+    lane = NodeCallLane.NORMAL if call is None else call.lane
     return Response(await state.lane_threads.run(lane, run), media_type="application/json")
 
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.storage.mounted_folder import ANSWER_SECONDS
@@ -37,7 +37,7 @@ class BoundedReads:
 
         self.run(ask)
 
-    def lane(self, uuid: str) -> Lane:
+    def lane(self, uuid: str) -> LibvirtLane:
         """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""
         is_active = self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS)
-        return Lane.GUEST if is_active else Lane.QUICK
+        return LibvirtLane.GUEST if is_active else LibvirtLane.QUICK

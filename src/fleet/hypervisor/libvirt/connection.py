@@ -60,7 +60,7 @@ CHANGE_EVENTS: Final = ("METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BA
 _loop_lock = threading.Lock()
 
 
-class Lane(Enum):
+class LibvirtLane(Enum):
     QUICK = auto()
     GUEST = auto()
     JOB = auto()
@@ -68,7 +68,13 @@ class Lane(Enum):
     STATS = auto()
 
 
-LANE_WIDTHS: Final = {Lane.QUICK: CALLS_MAX, Lane.GUEST: 6, Lane.JOB: 6, Lane.STEER: 4, Lane.STATS: 3}
+LANE_WIDTHS: Final = {
+    LibvirtLane.QUICK: CALLS_MAX,
+    LibvirtLane.GUEST: 6,
+    LibvirtLane.JOB: 6,
+    LibvirtLane.STEER: 4,
+    LibvirtLane.STATS: 3,
+}
 
 
 class _Places:
@@ -204,7 +210,7 @@ class LibvirtConnection:
         action: Callable[[Any], T],
         seconds: float = CALL_SECONDS,
         *,
-        lane: Lane = Lane.QUICK,
+        lane: LibvirtLane = LibvirtLane.QUICK,
         uuid: str = "",
         cancelled: Cancelled = never,
     ) -> T:
@@ -213,11 +219,11 @@ class LibvirtConnection:
         `uuid` names the domain that a slow call waits for. `cancelled` ends the wait for room in the lane.
         """
         places = self._lanes[lane]
-        domain_key = "" if lane is Lane.QUICK else uuid  # a hanging guest must not keep its own delete waiting
+        domain_key = "" if lane is LibvirtLane.QUICK else uuid  # a hanging guest must not keep its own delete waiting
         if not places.enter(domain_key, time.monotonic() + seconds, cancelled):
             problem = f"libvirt did not finish earlier calls within {seconds:g} s"
             # Slow guests can fill these lanes on a sound node. Only a hanging libvirtd fills the quick one.
-            raise HypervisorError(Fault.TIMED_OUT, problem, by_request=lane is not Lane.QUICK)
+            raise HypervisorError(Fault.TIMED_OUT, problem, by_request=lane is not LibvirtLane.QUICK)
         deadline = time.monotonic() + seconds
 
         def run() -> T:
@@ -236,9 +242,9 @@ class LibvirtConnection:
 
         NOWAIT skips only a domain that another call holds. So each QEMU that hangs blocks one such call for good.
         """
-        if self._lanes[Lane.STATS].is_full:
+        if self._lanes[LibvirtLane.STATS].is_full:
             raise HypervisorError(Fault.TIMED_OUT, "earlier reads of the guests' statistics have not ended")
-        return self.call(read, seconds, lane=Lane.STATS)
+        return self.call(read, seconds, lane=LibvirtLane.STATS)
 
     def stats_without_stalled(self, connection: Any, groups: int, flags: int) -> list[tuple[Any, dict[str, Any]]]:
         """`getAllDomainStats` without the stalled domains. Use it inside `read_stats`."""
@@ -275,7 +281,7 @@ class LibvirtConnection:
         action: Callable[[Any], T],
         seconds: float = CALL_SECONDS,
         *,
-        lane: Lane = Lane.QUICK,
+        lane: LibvirtLane = LibvirtLane.QUICK,
         cancelled: Cancelled = never,
     ) -> T | None:
         """Like `call`, but run `action` on one of fleet's domains. None: there is no such domain."""

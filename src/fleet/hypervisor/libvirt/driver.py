@@ -34,7 +34,7 @@ from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.boot.variable_copies import VariableCopies
 from fleet.hypervisor.libvirt.boot.variable_watch import VariableWatch
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.creation import GuestCreation
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
@@ -311,7 +311,7 @@ class LibvirtHypervisor(Hypervisor):
         self._hardware.assign(spec)
 
     def record_device_ports(self, uuid: str) -> None:
-        self._link.on_domain(uuid, self._hardware.record_ports, lane=Lane.GUEST)
+        self._link.on_domain(uuid, self._hardware.record_ports, lane=LibvirtLane.GUEST)
 
     def confine_guests(self) -> None:
         self._confinement.apply()
@@ -361,7 +361,7 @@ class LibvirtHypervisor(Hypervisor):
             resizing.resize(self._link, self._confinement, self._storage, domain, target, cancelled)
 
         try:
-            self._link.on_domain(uuid, change, START_SECONDS, lane=Lane.JOB, cancelled=cancelled)
+            self._link.on_domain(uuid, change, START_SECONDS, lane=LibvirtLane.JOB, cancelled=cancelled)
         finally:
             self._link.changed(uuid)
 
@@ -382,7 +382,7 @@ class LibvirtHypervisor(Hypervisor):
         def mark(connection: Any) -> None:
             adoption.mark(self._libvirt, connection.lookupByUUIDString(uuid), self.folder, names)
 
-        self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
+        self._link.call(mark, lane=LibvirtLane.GUEST, uuid=uuid)
         self._link.changed(uuid)
 
     def stored_definition(self, uuid: str) -> str:
@@ -419,7 +419,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         # A resize rewrites the same metadata, and a save or a migration copies it. Their lane has one call per domain.
-        self._link.on_domain(uuid, partial(write_record, self._libvirt, record=record), GUEST_SECONDS, lane=Lane.JOB)
+        self._link.on_domain(
+            uuid, partial(write_record, self._libvirt, record=record), GUEST_SECONDS, lane=LibvirtLane.JOB
+        )
         self._link.changed(uuid)
 
     def change_networks(self, uuid: str, record: DomainRecord) -> bool:
@@ -557,7 +559,7 @@ class LibvirtHypervisor(Hypervisor):
         return bool(self._link.on_domain(uuid, partial(arrival.is_held, self._libvirt)))
 
     def release_hold(self, uuid: str) -> None:
-        self._link.on_domain(uuid, partial(arrival.release, self._libvirt), lane=Lane.STEER)
+        self._link.on_domain(uuid, partial(arrival.release, self._libvirt), lane=LibvirtLane.STEER)
 
     def release_on_receipt(self, uuid: str) -> None:
         arrival.release_on_receipt(self._link, self._storage, uuid)
@@ -587,7 +589,7 @@ class LibvirtHypervisor(Hypervisor):
         if uuid not in self._seeds:
             self._reads.require_answer()
         lane = self._reads.lane(uuid)
-        if lane is Lane.GUEST and self._link.is_stalled(uuid):  # its QEMU or its agent may hang
+        if lane is LibvirtLane.GUEST and self._link.is_stalled(uuid):  # its QEMU or its agent may hang
             return GuestInfo()
         return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=lane) or GuestInfo()
 

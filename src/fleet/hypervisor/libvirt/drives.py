@@ -16,7 +16,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.disk_rules import asleep
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.changes import is_saved
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.disk_ports import keep_spare_ports
@@ -60,12 +60,12 @@ class GuestDrives:
             return True
         if self.link.on_domain(spec.uuid, lambda domain: domain.isActive()):
             return False
-        return bool(self.link.on_domain(spec.uuid, put, START_SECONDS, lane=Lane.JOB))
+        return bool(self.link.on_domain(spec.uuid, put, START_SECONDS, lane=LibvirtLane.JOB))
 
     def change_cdrom(self, spec: DomainSpec, drive: int) -> bool:
         with self.images.holding(spec.cdrom_in(drive)):
             change = partial(self._change_cdrom, spec=spec, drive=drive)
-            has_cdrom = self.link.on_domain(spec.uuid, change, START_SECONDS, lane=Lane.JOB)
+            has_cdrom = self.link.on_domain(spec.uuid, change, START_SECONDS, lane=LibvirtLane.JOB)
         if has_cdrom is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {spec.uuid}")
         return has_cdrom

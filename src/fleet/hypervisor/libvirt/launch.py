@@ -7,7 +7,7 @@ from concurrent.futures import wait
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.host import has_room_for_native_io
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml
 from fleet.model import power_limits
@@ -61,7 +61,8 @@ def follow(link: LibvirtConnection, uuid: str, start: Callable[[Any], T], second
             destroy(link.libvirt, domain)
 
     call = in_thread(
-        "start", lambda: link.call(run, seconds + ABORT_SECONDS, lane=Lane.GUEST, uuid=uuid, cancelled=given_up.is_set)
+        "start",
+        lambda: link.call(run, seconds + ABORT_SECONDS, lane=LibvirtLane.GUEST, uuid=uuid, cancelled=given_up.is_set),
     )
     abort = None
     while not wait([call], POLL_SECONDS).done:

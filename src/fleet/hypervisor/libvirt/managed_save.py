@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from fleet.hypervisor.libvirt import launch
-from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import COPY_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.domain_states import pause_reason
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.model import power_limits
@@ -78,19 +78,21 @@ def save(
 
     seconds = 2 * link.seconds_for(uuid, power_limits.SLEEP)  # the deadline of the operation comes first
     deadline = CopyDeadline(time.monotonic(), seconds)
-    saving = in_thread("save", lambda: link.on_domain(uuid, run, COPY_SECONDS, lane=Lane.JOB, cancelled=may_give_up))
+    saving = in_thread(
+        "save", lambda: link.on_domain(uuid, run, COPY_SECONDS, lane=LibvirtLane.JOB, cancelled=may_give_up)
+    )
     while not wait([saving], POLL_SECONDS).done:
         if time.monotonic() > deadline.ends_at:
             raise HypervisorError(Fault.TIMED_OUT, "libvirt makes no progress in saving the guest's memory")
         with suppress(HypervisorError):  # the job has not begun, or has just ended
-            job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
+            job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=LibvirtLane.STEER) or {}
             if job.get("operation") != lib.VIR_DOMAIN_JOB_OPERATION_SAVE:  # it may be another program's backup
                 continue
             if total := job.get("data_total"):
                 deadline.observe((job["data_remaining"],), time.monotonic())
                 progress(ProgressReport.of_bytes("saving its memory", total - job["data_remaining"], total))
             if cancelled():
-                link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)
+                link.on_domain(uuid, lambda domain: domain.abortJob(), lane=LibvirtLane.STEER)
     if not saving.result():
         raise refused("the guest was not saved, because it has stopped or paused, or the sleep was cancelled")
     link.changed(uuid)

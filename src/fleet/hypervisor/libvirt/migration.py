@@ -24,7 +24,7 @@ from fleet.hypervisor.disk_rules import lacks_disk
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
 from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
-from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import COPY_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.mirror_bandwidth import NO_LIMIT, share_bandwidth
@@ -94,7 +94,7 @@ class OutgoingMigration:
         def migrate(domain: Any) -> None:
             context.run(self._migrate, domain)
 
-        send = partial(link.on_domain, uuid, migrate, COPY_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
+        send = partial(link.on_domain, uuid, migrate, COPY_SECONDS, lane=LibvirtLane.JOB, cancelled=given_up.is_set)
         while (job := self._await_job(pause_seconds)) is not None:
             now = time.monotonic()
             is_sending = self._is_migration(job)
@@ -113,13 +113,13 @@ class OutgoingMigration:
             if is_sending:
                 steer = partial(self._steer, job=job, elapsed=now - began, pause_seconds=pause_seconds)
                 with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
-                    link.on_domain(uuid, steer if abort is None else self._abort, lane=Lane.STEER)
+                    link.on_domain(uuid, steer if abort is None else self._abort, lane=LibvirtLane.STEER)
             elif call is None and abort is None:
-                if not job and not link.on_domain(uuid, self._is_leaving, lane=Lane.STEER):
+                if not job and not link.on_domain(uuid, self._is_leaving, lane=LibvirtLane.STEER):
                     call = in_thread("migration", send)
             elif call is None or call.done() or is_call_stuck:
                 failure = abort or (None if call is None else call.exception())
-                if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
+                if failure is None or not link.on_domain(uuid, self._restore, lane=LibvirtLane.STEER):
                     return  # it has left since the last poll
                 if isinstance(failure, HypervisorError):  # not transient: the domain is known to be here
                     raise HypervisorError(
@@ -139,7 +139,7 @@ class OutgoingMigration:
         patient_until = time.monotonic() + pause_seconds
         while True:
             try:
-                return self.link.on_domain(self.spec.uuid, self._job, lane=Lane.STEER)
+                return self.link.on_domain(self.spec.uuid, self._job, lane=LibvirtLane.STEER)
             except HypervisorError as error:
                 if error.fault is not Fault.TIMED_OUT or time.monotonic() >= patient_until:
                     raise

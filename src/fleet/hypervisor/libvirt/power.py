@@ -7,7 +7,7 @@ from typing import Any, Final
 from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.libvirt import launch, managed_save, resizing
 from fleet.hypervisor.libvirt.boot import from_cdrom
-from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.clock import set_clock
@@ -50,7 +50,7 @@ def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], pr
 
     launch.await_earlier(link, uuid, progress)
     managed_save.restore(link, uuid, prepare, progress)
-    link.on_domain(uuid, continue_if_paused, START_SECONDS, lane=Lane.GUEST)
+    link.on_domain(uuid, continue_if_paused, START_SECONDS, lane=LibvirtLane.GUEST)
     launch.follow(link, uuid, power_on, link.seconds_for(uuid, power_limits.START), progress)
     link.changed(uuid)
 
@@ -83,7 +83,7 @@ def resume(link: LibvirtConnection, uuid: str) -> None:
         return is_paused
 
     seen = link.events[uuid]
-    if link.on_domain(uuid, resume_paused, lane=Lane.GUEST):
+    if link.on_domain(uuid, resume_paused, lane=LibvirtLane.GUEST):
         link.wait_for_event(uuid, seen, GUEST_SECONDS)  # a reboot would take this event for its own
 
 
@@ -106,7 +106,7 @@ def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
             domain.resume()
 
     # `start` has the same lane, so the guest cannot boot between the check and the act.
-    link.on_domain(uuid, end, link.seconds_for(uuid, power_limits.DESTROY), lane=Lane.GUEST)
+    link.on_domain(uuid, end, link.seconds_for(uuid, power_limits.DESTROY), lane=LibvirtLane.GUEST)
 
 
 def stop(
@@ -148,18 +148,18 @@ def stop(
         deadline = time.monotonic() + grace.seconds
         while time.monotonic() < deadline:
             seen = link.events[uuid]
-            state = link.on_domain(uuid, ask, DESTROY_SECONDS, lane=Lane.GUEST, cancelled=cancelled)
+            state = link.on_domain(uuid, ask, DESTROY_SECONDS, lane=LibvirtLane.GUEST, cancelled=cancelled)
             if state in {None, DomainState.CRASHED}:
                 break
             _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
         else:
-            state = link.on_domain(uuid, state_of, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
+            state = link.on_domain(uuid, state_of, DESTROY_SECONDS, lane=LibvirtLane.QUICK, cancelled=cancelled)
         if state is None:
             link.changed(uuid)
             return
         if state is not DomainState.SHUTTING_DOWN:  # such a guest has finished, and only its process is left
             grace.before_cut(CutCause.CRASHED if state is DomainState.CRASHED else CutCause.TIMEOUT)
-    link.on_domain(uuid, cut, link.seconds_for(uuid, power_limits.DESTROY), lane=Lane.QUICK, cancelled=cancelled)
+    link.on_domain(uuid, cut, link.seconds_for(uuid, power_limits.DESTROY), lane=LibvirtLane.QUICK, cancelled=cancelled)
     link.changed(uuid)
 
 
@@ -186,9 +186,9 @@ def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled, gr
     while link.power_events[uuid] == power_events:
         if time.monotonic() >= deadline:
             grace.before_cut(CutCause.TIMEOUT)
-            link.on_domain(uuid, lambda domain: domain.reset(), lane=Lane.GUEST, cancelled=cancelled)
+            link.on_domain(uuid, lambda domain: domain.reset(), lane=LibvirtLane.GUEST, cancelled=cancelled)
             return
-        if link.call(ask, DESTROY_SECONDS, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
+        if link.call(ask, DESTROY_SECONDS, lane=LibvirtLane.GUEST, uuid=uuid, cancelled=cancelled):
             return
         _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
         seen = link.events[uuid]

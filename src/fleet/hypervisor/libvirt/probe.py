@@ -15,7 +15,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
 from fleet.hypervisor.libvirt.boot.guest_files import write_guest_files
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus
@@ -72,7 +72,7 @@ def starts_plain_guest(
         domain = ET.fromstring(domain_xml(plain, host, files, networks, shared))  # noqa: S314 - fleet wrote it
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]
         ET.SubElement(domain, "name").text = PROBE_PREFIX + plain.uuid
-        link.call(start_and_destroy, START_SECONDS, lane=Lane.GUEST)
+        link.call(start_and_destroy, START_SECONDS, lane=LibvirtLane.GUEST)
     except HypervisorError as error:
         return error.by_request  # other guests left no room for the probe, which proves no fault
     finally:

@@ -6,7 +6,7 @@ from typing import Final
 
 from fleet.hypervisor.libvirt import resizing
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.changes import stored_bytes
 from fleet.hypervisor.libvirt.disks.sizes import DiskSizes
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
@@ -37,7 +37,7 @@ class SizeReader:
         if pool != DEFAULT_POOL and not self._storage.pools.is_online(pool):
             raise HypervisorError(Fault.REFUSED, f"pool {pool} is offline", transient=True)
         lane = self._reads.lane(uuid)
-        if lane is Lane.GUEST and self._link.is_stalled(uuid):  # QEMU would read from all its disks
+        if lane is LibvirtLane.GUEST and self._link.is_stalled(uuid):  # QEMU would read from all its disks
             raise HypervisorError(Fault.REFUSED, "a pool of the guest is offline or full", transient=True)
         root_bytes = None
         if definition is not None and not definition.domain.adopted:

@@ -116,7 +116,7 @@ def may_depose(writer: Writer, failures: Collection[pymysql.Error]) -> bool:
 def appoint(connection: Any, member: Member, *, after: Writer) -> None:
     """Begin the next term, unless another transaction comes first. The caller reads the outcome."""
     epoch = after.term.epoch + 1
-    # An empty table has no row to lock, so only the duplicate key shows that a rival was faster.
+    # An empty table has no row to lock, so only the duplicate key shows that another process was faster.
     statement = _APPOINT if after.term.epoch else _APPOINT_FIRST
     try:
         connection.begin()

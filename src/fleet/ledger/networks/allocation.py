@@ -175,8 +175,8 @@ def _allocate(
         advance.into(batch, network=name, address=chosen[waiting[-1]])
         are_all_new = batch.send()[0].matched == len(chosen)
         for uuid, address in chosen.items():
-            rival = None if are_all_new else addresses.take(conn, uuid, Address(name, address))
-            if rival is None:
+            other_owner = None if are_all_new else addresses.take(conn, uuid, Address(name, address))
+            if other_owner is None:
                 given[uuid] = address
         waiting = [uuid for uuid in waiting if uuid not in given]
     return given

@@ -89,11 +89,11 @@ def hold_known(conn: Connection, network: ClusterNetwork, member: Member) -> Non
     """Keep the member's addresses from other guests. An address that another instance has is shared with it."""
     for text in sorted(member.addresses):
         address = Address(network.node_network, text)
-        rival = addresses.take(conn, member.instance_uuid, address)
-        if rival is None:
+        other_owner = addresses.take(conn, member.instance_uuid, address)
+        if other_owner is None:
             continue
-        if _has_let_go(conn, network, rival.uuid, text):
-            addresses.DELETE.run(conn, address._asdict(), uuid=rival.uuid)
+        if _has_let_go(conn, network, other_owner.uuid, text):
+            addresses.DELETE.run(conn, address._asdict(), uuid=other_owner.uuid)
         addresses.hold(
             conn, member.instance_uuid, address, Role.DUPLICATE if text in member.assigned else Role.REPORTED
         )

@@ -38,8 +38,9 @@ def largest_disks(request: PlacementRequest) -> dict[str, DiskFields]:
     disks.sort(key=lambda fields: fields.disk.size_gb)
     largest = {fields.disk.pool: fields for fields in disks}
     if root.pool != DEFAULT_POOL:
-        rival = largest.get(root.pool)
-        if rival is None or rival.disk.size_gb < root.size_gb or request.instance:  # its data disks cannot shrink
+        in_same_pool = largest.get(root.pool)
+        # Its data disks cannot shrink.
+        if in_same_pool is None or in_same_pool.disk.size_gb < root.size_gb or request.instance:
             largest[root.pool] = DiskFields(root, "disk_gb", "pool")
     return largest
 

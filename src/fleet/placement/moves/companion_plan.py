@@ -164,8 +164,8 @@ class _Search:
         held = [holding for member in self._order for holding in member.record.holdings]
         for wanted in needs:
             # Members that name a kind also use up the GPUs of those that take any.
-            rivals = (other for other in needs if other.name == wanted.name and wanted.kind in {"", other.kind})
-            together = wanted._replace(amount=sum(other.amount for other in rivals), local=False)  # in any cells
+            competing = (other for other in needs if other.name == wanted.name and wanted.kind in {"", other.kind})
+            together = wanted._replace(amount=sum(other.amount for other in competing), local=False)  # in any cells
             nodes &= stocks.fitting(frame, [together], held)
         has_local_disks = frame.nodes.coded("storage").equal("")
         nodes &= ~has_local_disks | (frame.headroom("disk_gb") >= total.disk_gb)

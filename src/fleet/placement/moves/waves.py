@@ -130,8 +130,8 @@ class Waves:
         for at in order:
             if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):
                 break
-            rivals = (apart or {}).get(names[at], set())
-            if receiving[at] or not rivals.isdisjoint(wave.nodes):
+            kept_apart = (apart or {}).get(names[at], set())
+            if receiving[at] or not kept_apart.isdisjoint(wave.nodes):
                 continue
             closed[at] = True
             guests = self._guests(at)

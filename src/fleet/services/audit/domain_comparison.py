@@ -31,7 +31,7 @@ from fleet.services.audit.domain_corrections import (
     with_hardware_first,
 )
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference, unconfirmed_differences
-from fleet.services.base.calls import Lane, NodeScope, node_call
+from fleet.services.base.calls import NodeCallLane, NodeScope, node_call
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node.node_queries import ask_domains
 from fleet.telemetry import get_logger
@@ -62,7 +62,7 @@ def compare_domains(scope: NodeScope, node_id: int, domains: list[Domain]) -> Di
     return {difference.uuid: difference.digest for difference in found if difference.kind is not DifferenceKind.FOREIGN}
 
 
-@node_call("domains.confirm", Lane.SLOW)
+@node_call("domains.confirm", NodeCallLane.SLOW)
 def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], suspected: Digests) -> None:
     """Correct or report the suspected differences that are unchanged in the second listing and in the ledger."""
     node = _node(scope, node_id)

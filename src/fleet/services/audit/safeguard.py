@@ -33,7 +33,7 @@ from fleet.model.node import WITHOUT_DRIVER, NodeState
 from fleet.model.operation import CHANGING_STEP, REPLACING_STEP, WorkResult
 from fleet.model.operation_params import CleanParams
 from fleet.services.audit import domain_corrections, survey
-from fleet.services.base.calls import Lane, NodeScope
+from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.base.notices import notify
 from fleet.services.operations.boot import second_copies
 from fleet.services.operations.engine import undo
@@ -50,7 +50,7 @@ _REPEAT: Final = "check the instance, and repeat the request if you still want i
 _REBUILD: Final = "the admin can correct the ledger with `fleet ctl rebuild-ledger` or `fleet ctl audit-domains`"
 
 
-@operation_call("safeguard.record", *DESTRUCTIVE_KINDS, lane=Lane.SLOW)
+@operation_call("safeguard.record", *DESTRUCTIVE_KINDS, lane=NodeCallLane.SLOW)
 def check_record(operation: HeldOperation, domain: Domain) -> WorkResult | None:
     leased = operation.leased
     instance = operation.instance()
@@ -91,7 +91,9 @@ def _is_missing_on_its_node(operation: HeldOperation, instance: InstanceView) ->
     return now is not None and now.state in POWERED and now.node_id == instance.node_id
 
 
-@operation_call("safeguard.other_nodes", OperationKind.CREATE, OperationKind.REVIVE, *DESTRUCTIVE_KINDS, lane=Lane.SLOW)
+@operation_call(
+    "safeguard.other_nodes", OperationKind.CREATE, OperationKind.REVIVE, *DESTRUCTIVE_KINDS, lane=NodeCallLane.SLOW
+)
 def check_other_nodes(
     operation: HeldOperation, marks: Mapping[str, Sequence[str]], *, has_domain: bool
 ) -> WorkResult | None:
@@ -133,7 +135,7 @@ def check_other_nodes(
     return None
 
 
-@operation_call("safeguard.evacuation", OperationKind.EVACUATE, lane=Lane.SLOW)
+@operation_call("safeguard.evacuation", OperationKind.EVACUATE, lane=NodeCallLane.SLOW)
 def check_evacuation(operation: HeldOperation) -> WorkResult | None:
     """The guest may have left the dead node since the backup. No silent node holds a recovery up."""
     instance = operation.instance()
@@ -148,7 +150,7 @@ def check_evacuation(operation: HeldOperation) -> WorkResult | None:
     return second_copies.wait(operation, second_copies.NOT_ASKED) if has_rival else None
 
 
-@operation_call("safeguard.boot", OperationKind.START, lane=Lane.SLOW)
+@operation_call("safeguard.boot", OperationKind.START, lane=NodeCallLane.SLOW)
 def check_boot(operation: HeldOperation) -> WorkResult | None:
     """The guest may have been evacuated while its host was off. No silent node holds a boot up.
 

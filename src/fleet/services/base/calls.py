@@ -24,7 +24,7 @@ R = TypeVar("R")
 Id = Annotated[str, Field(pattern="^[0-9a-f-]{36}$")]
 
 
-class Lane(Enum):
+class NodeCallLane(Enum):
     """Each lane has its own threads in the API and its own timeout on the node."""
 
     HEARTBEAT = auto()
@@ -67,7 +67,7 @@ class NodeScope:
 @dataclass(frozen=True)
 class NodeCall(Generic[P, R]):
     name: str
-    lane: Lane
+    lane: NodeCallLane
     run: Callable[Concatenate[NodeScope, P], R]
     signature: inspect.Signature  # without the scope
 
@@ -88,7 +88,7 @@ CALLS: Final[dict[str, NodeCall[..., Any]]] = {}
 
 
 def node_call(
-    name: str, lane: Lane = Lane.NORMAL
+    name: str, lane: NodeCallLane = NodeCallLane.NORMAL
 ) -> Callable[[Callable[Concatenate[NodeScope, P], R]], NodeCall[P, R]]:
     """Offer a function to nodes. Annotations validate its arguments; it must check them against the scope."""
 
@@ -107,7 +107,7 @@ def ping(scope: NodeScope) -> None:
     """Succeeds if the API can verify the node's token."""
 
 
-@node_call("nodes.ids", Lane.HEARTBEAT)  # the loop that feeds the watchdog waits for it
+@node_call("nodes.ids", NodeCallLane.HEARTBEAT)  # the loop that feeds the watchdog waits for it
 def node_ids(scope: NodeScope, backend: str | None = None) -> dict[str, int]:
     """Return the ids of the nodes that the caller may act for, by name."""
     from fleet.ledger.nodes import node_names  # noqa: PLC0415 - sf-resources starts sooner without the ledger

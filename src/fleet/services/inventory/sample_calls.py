@@ -15,7 +15,7 @@ from fleet.model.labels import is_label
 from fleet.model.network import NODE_NETWORKS_MAX
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sample import HARDWARE_PROBLEMS, OFFLINE_NETWORKS, SampleIn
-from fleet.services.base.calls import Lane, NodeScope, node_call
+from fleet.services.base.calls import NodeCallLane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
 from fleet.services.inventory.pool_limits import pools_problem
 from fleet.telemetry import get_logger
@@ -142,7 +142,7 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport], *, follows_pace:
     return config.pace.sample_seconds if follows_pace else None
 
 
-@node_call("nodes.announce_stop", Lane.HEARTBEAT)
+@node_call("nodes.announce_stop", NodeCallLane.HEARTBEAT)
 def announce_stop(scope: NodeScope, node: str) -> None:
     """A daemon of the node stops on purpose. The worker makes this call too."""
     from fleet.ledger.nodes import outages
@@ -151,7 +151,7 @@ def announce_stop(scope: NodeScope, node: str) -> None:
     outages.announce_stop(scope.db, node)
 
 
-@node_call("nodes.announce_shutdown", Lane.HEARTBEAT)
+@node_call("nodes.announce_shutdown", NodeCallLane.HEARTBEAT)
 def announce_shutdown(scope: NodeScope, node: str) -> None:
     """The whole host shuts down or reboots, so its guests end too."""
     from fleet.ledger.nodes import outages

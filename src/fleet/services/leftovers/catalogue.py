@@ -32,7 +32,7 @@ Place = PoolPlace | ImagePlace | SnapshotPlace
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class SearchResult:
     leftovers: Sequence[Leftover]  # the oldest first
     unanswered: Mapping[str, str]  # the reason, by the pool or store that could not be read
     control_host: str | None  # whose stores were searched; other control hosts may have other images
@@ -44,14 +44,14 @@ class Purged:
     finished: bool  # False: its node is still deleting the files
 
 
-def survey(ctx: Context, node: str | None = None) -> Survey:
+def search(ctx: Context, node: str | None = None) -> SearchResult:
     """Search all places, or the pools of one node; change nothing."""
     places = _places(ctx)
     if node is not None:
         node_id = nodes.get(ctx.database, node).node_id
         places = [place for place in places if isinstance(place, PoolPlace) and place.has_node(node_id)]
     found, unanswered = _search(places)
-    return Survey(found, unanswered, socket.gethostname() if node is None else None)
+    return SearchResult(found, unanswered, socket.gethostname() if node is None else None)
 
 
 def in_pools(ctx: Context) -> list[Leftover]:

@@ -23,7 +23,7 @@ from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.control_plane.outbox import Head
 from fleet.model.notification import GIVE_UP_SECONDS, RETRY_SECONDS_MAX, Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
-from fleet.services.notifications.target_threads import Lanes
+from fleet.services.notifications.target_threads import TargetThreads
 from fleet.telemetry import get_logger, logged_errors
 
 TURN_SECONDS: Final = 4.0
@@ -37,7 +37,7 @@ class Courier:
         self._file = file
         self._send = send
         self._adopted: LeaderLease | None = None
-        self.lanes = Lanes("deliver")
+        self.threads = TargetThreads("deliver")
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
         while not stop.wait(TURN_SECONDS):
@@ -53,7 +53,7 @@ class Courier:
         heads = outbox.heads(self._db) if self._file.targets else {}
         for target in self._file.targets:
             if target.name in heads and _is_due(heads[target.name]):
-                self.lanes.start(target.name, self._deliver, lease, target)
+                self.threads.start(target.name, self._deliver, lease, target)
 
     def _adopt(self, conn: Connection) -> None:
         """This host may have a corrected URL, or reach a target that the former leader could not."""

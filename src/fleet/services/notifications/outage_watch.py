@@ -23,7 +23,7 @@ from fleet.model import notification
 from fleet.model.condition import Condition, Severity
 from fleet.model.notification import Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
-from fleet.services.notifications.target_threads import Lanes
+from fleet.services.notifications.target_threads import TargetThreads
 from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 
@@ -74,7 +74,7 @@ class OutageWatch:
         self._state = self._load()
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
-        self.lanes = Lanes("outage")
+        self.threads = TargetThreads("outage")
 
     def run(self, stop: threading.Event) -> None:
         self.turn()
@@ -96,7 +96,7 @@ class OutageWatch:
             owed = set(self._state.owed)
         for target in self._targets:
             if target.name in owed and self._monotonic() >= self._retry_at.get(target.name, 0):
-                self.lanes.start(target.name, self._deliver, target)
+                self.threads.start(target.name, self._deliver, target)
 
     def _can_commit(self) -> bool:
         try:

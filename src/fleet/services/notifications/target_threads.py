@@ -11,7 +11,7 @@ P = ParamSpec("P")
 _log = get_logger(__name__)
 
 
-class Lanes:
+class TargetThreads:
     def __init__(self, purpose: str) -> None:
         self._purpose = purpose
         self._threads: dict[str, threading.Thread] = {}

@@ -24,7 +24,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import OperationView
 from fleet.model.task import Task
 from fleet.model.task_params import EvacuationTaskParams
-from fleet.services.base.calls import Id, Lane, NodeScope, node_call
+from fleet.services.base.calls import Id, NodeCallLane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.evacuate import is_started_again
 from fleet.services.operations.node.node_queries import ask_node
@@ -65,7 +65,7 @@ def ask_to_end(ctx: Context, node: NodeView, uuids: Collection[str]) -> set[str]
     return set(proof.ended).intersection(uuids)
 
 
-@node_call("guests.may_end", Lane.SLOW)
+@node_call("guests.may_end", NodeCallLane.SLOW)
 def may_end(scope: NodeScope, node: str, uuid: Id) -> bool:
     """A question that arrives late must not end a guest that has resumed."""
     scope.require(node)

@@ -24,7 +24,7 @@ from fleet.ledger.records.queue import migration
 from fleet.model.blocks import Block, BlockState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import OperationView
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
 from fleet.services.operations.node.domain_search import search
 from fleet.storage.markers import marker_key
@@ -34,7 +34,7 @@ _REMOVALS: Final = frozenset({OperationKind.CLEAN, OperationKind.DELETE})
 _MOVES: Final = frozenset({OperationKind.MIGRATE, OperationKind.EVACUATE})
 
 
-@operation_call("blocks.check", *OperationKind, lane=Lane.SLOW)
+@operation_call("blocks.check", *OperationKind, lane=NodeCallLane.SLOW)
 def check(operation: HeldOperation, marker_keys: list[str]) -> str | None:
     """Return what the operation must wait for. Tenants read that, so it names no address."""
     db = operation.db

@@ -14,7 +14,7 @@ from fleet.model.blocks import Block, BlockState
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import AFTER_RESTART
-from fleet.services.base.calls import Id, Lane, NodeScope, node_call
+from fleet.services.base.calls import Id, NodeCallLane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.submit import submit
 from fleet.services.operations.node.node_queries import ask_node
@@ -40,7 +40,7 @@ def why_unproven(ctx: Context, block: Block) -> str | None:
     return None
 
 
-@node_call("blocks.may_stop", Lane.SLOW)
+@node_call("blocks.may_stop", NodeCallLane.SLOW)
 def may_stop(scope: NodeScope, node: str, uuid: Id) -> bool:
     """Queue the start that follows the lift, before the node destroys a guest. A late question destroys none."""
     scope.require(node)

@@ -16,7 +16,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.moves.migration_destinations import allowed_destinations
 from fleet.services.tasks import drain, restart_plan, steps
-from fleet.services.tasks.planned_moves import Survey, readings
+from fleet.services.tasks.planned_moves import PlacedInstances, readings
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,17 +36,17 @@ class Planner:
         self._ctx = ctx
         self._ignore_pins = ignore_pins
         ctx.views.refresh()
-        survey = Survey(ctx, ctx.views.peek().frame)
-        layout = survey.layout
+        placed = PlacedInstances(ctx, ctx.views.peek().frame)
+        layout = placed.layout
         self._nodes = layout.nodes
         # A drain moves some that a rebalance leaves alone, such as the busy ones.
-        doubtful = set(survey.staying)
-        group_sizes = Counter(survey.groups.values())
-        alone = {node for node, group in survey.groups.items() if group_sizes[group] == 1}
+        doubtful = set(placed.staying)
+        group_sizes = Counter(placed.groups.values())
+        alone = {node for node, group in placed.groups.items() if group_sizes[group] == 1}
         doubtful |= {guest.record.uuid for guest in layout.residents if guest.broken_pin or guest.record.node in alone}
         reasons = {instance.uuid: self._why_unmovable(instance) for instance in self._read(doubtful)}
         staying = {uuid: why for uuid, why in reasons.items() if why}
-        names = {uuid: fields["name"] for uuid, fields in survey.names.items()}
+        names = {uuid: fields["name"] for uuid, fields in placed.names.items()}
         guests_by_node = None
         if layout.start.config.survive == "node" and not ignore_reserve:
             reader = GuestReader(ctx.database, layout.start)
@@ -58,7 +58,7 @@ class Planner:
             staying,
             guests_by_node=guests_by_node,
             ignore_pins=ignore_pins,
-            off=survey.off,
+            off=placed.off,
             readings=readings(ctx, layout.start),
             failing=ctx.failing.last(),
         )

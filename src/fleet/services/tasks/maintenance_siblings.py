@@ -88,12 +88,12 @@ class StopCheck:
 
     def apart(self) -> dict[str, set[str]]:
         """Return for each node the nodes that may not share its wave."""
-        rivals: dict[str, set[str]] = {}
+        kept_apart: dict[str, set[str]] = {}
         for group, nodes in self._nodes_by_group.items():
             homes = {self._homes[uuid] for uuid in group if uuid in self._homes}
             for node in nodes:
-                rivals.setdefault(node, set()).update(homes - {node})
-        return rivals
+                kept_apart.setdefault(node, set()).update(homes - {node})
+        return kept_apart
 
     def obstacles(self) -> dict[str, list[Obstacle]]:
         """Return the nodes that may not go now, each with its deciding obstacle first."""

@@ -33,7 +33,7 @@ from fleet.services.scheduling.advice import rehearsal_after_moves
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
-QUICK_INSTANCES_MAX = 20_000  # the survey of a larger fleet would delay a refusal for too long
+QUICK_INSTANCES_MAX = 20_000  # reading a larger fleet would delay a refusal for too long
 
 
 def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = False) -> Task:
@@ -50,13 +50,13 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
         return task
     if running := tasks.running(ctx.database, TaskKind.MAKE_ROOM):
         return replace(task, reason=f"the task {running.id} is making room for another instance")
-    # The survey reads all instances. Skip it if the request only met a lock, or if its claim or the cluster refuses.
+    # The plan reads all instances. Skip that if the request only met a lock, or if its claim or the cluster refuses.
     dry_run = explain(ctx, namespace, request)
     if not dry_run.decision.refused or dry_run.charged_to["refuses"]:
         return task
-    survey = planned_moves.Survey(ctx, frame)
-    planned, is_proven = plan_room(survey.layout, placement, rehearsal_after_moves(ctx, placement))
-    moves = survey.moves(planned or ())
+    placed = planned_moves.PlacedInstances(ctx, frame)
+    planned, is_proven = plan_room(placed.layout, placement, rehearsal_after_moves(ctx, placement))
+    moves = placed.moves(planned or ())
     if not moves:
         limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"
         return replace(task, reason=f"the search found no moves that make room {limit}")
@@ -64,7 +64,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     advising = replace(ctx, guest_cache=ctx.advice_guest_cache)
     if frame.config.survive == "node" and survival_proof.may_strand(advising, planned or (), ctx.elapsed()):
         return replace(task, reason="the moves that make room are not proven to keep the failure reserve")
-    seconds = survey.expected_seconds(moves)
+    seconds = placed.expected_seconds(moves)
     held = [frame.nodes.node_ids[at] for at in nodes_to_hold(placement, frame, planned or ())]
     params = MakeRoomParams(since=since, held_node_ids=held).stored()
     details = MakeRoomDetails(minimal=is_proven).stored()

@@ -39,7 +39,7 @@ RETRY_SECONDS: Final = 5
 AFTER_A_CHANGE: Final = "finished moves remain, and a new run continues from there"
 
 
-class Survey:
+class PlacedInstances:
     """All placed instances, or `only` those with the given uuids, as a `layout`."""
 
     def __init__(

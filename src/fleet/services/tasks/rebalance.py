@@ -47,17 +47,17 @@ def preview(
     resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds).union(moved)
     ctx.views.refresh()
     frame = ctx.views.peek().frame
-    survey = planned_moves.Survey(ctx, frame, resting)
+    placed = planned_moves.PlacedInstances(ctx, frame, resting)
     readings = planned_moves.readings(ctx, frame)
     strands = _stranding_check(ctx) if config.survive == "node" else None
     plan = plan_rebalance(
-        survey.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings, strands=strands
+        placed.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings, strands=strands
     )
-    moves = survey.moves(plan.moves)
+    moves = placed.moves(plan.moves)
     return Task(
         kind=TaskKind.REBALANCE,
         moves=moves,
-        expected_seconds=survey.expected_seconds(moves),
+        expected_seconds=placed.expected_seconds(moves),
         details=BalanceDetails(
             imbalance_before=plan.before.imbalance,
             imbalance_after=plan.after.imbalance,
@@ -68,7 +68,7 @@ def preview(
             broken_before=plan.broken_before,
             broken_after=plan.broken_after,
             min_gain=min_gain,
-            left_out=dict(survey.left_out),
+            left_out=dict(placed.left_out),
         ).stored(),
         params=RebalanceParams(max_moves=max_moves).stored(),
         reason="" if moves else _no_move(min_gain),
@@ -171,7 +171,7 @@ def _plan_again(ctx: Context, task: Task) -> bool:
 def _finish(ctx: Context, task: Task, reason: str) -> None:
     ctx.views.refresh()
     under_way = [move.instance_uuid for move in task.having(MoveState.MOVING)]
-    layout = planned_moves.Survey(ctx, ctx.views.peek().frame, only=under_way).layout
+    layout = planned_moves.PlacedInstances(ctx, ctx.views.peek().frame, only=under_way).layout
     steps.save(ctx, task, details=replace(RebalanceDetails.of(task.details), reached=asdict(Loads(layout).balance())))
     failed = [move for move in task.having(MoveState.FAILED) if _is_fault(ctx, move)]
     if failed:

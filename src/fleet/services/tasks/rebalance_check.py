@@ -21,7 +21,7 @@ from fleet.placement.moves.relief import Obstacle
 from fleet.services.base.context import Context
 from fleet.services.scheduling import survival_proof
 from fleet.services.tasks import relief
-from fleet.services.tasks.planned_moves import Survey, readings
+from fleet.services.tasks.planned_moves import PlacedInstances, readings
 
 _NO_REQUEST: Final = PlacementRequest(cpus=1, memory_mb=1)  # a neighbour's record has its tags and rules
 
@@ -44,29 +44,29 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     measured = readings(ctx, frame, ends)
     if any(reading.guests for reading in measured.values()):
         uuids |= rebalancing.charged_on(ctx.database, ends)
-    survey = Survey(ctx, frame, only=uuids)
-    positions = {resident.record.uuid: at for at, resident in enumerate(survey.layout.residents)}
+    placed = PlacedInstances(ctx, frame, only=uuids)
+    positions = {resident.record.uuid: at for at, resident in enumerate(placed.layout.residents)}
     instance = positions.get(move.instance_uuid)
     to = frame.nodes.index.get(move.destination or "")
     if instance is None:
         return Objection("the instance was deleted")
-    mover = survey.layout.residents[instance]
+    mover = placed.layout.residents[instance]
     if mover.record.node != move.source:
         return Objection(f"the instance is no longer on node {move.source}")
-    if move.instance_uuid in survey.staying:
-        return Objection(f"the instance must stay now: {survey.staying[move.instance_uuid]}")
+    if move.instance_uuid in placed.staying:
+        return Objection(f"the instance must stay now: {placed.staying[move.instance_uuid]}")
     if to is None:
         return Objection(f"node {move.destination} was removed")
     if owner_uuid and owner_uuid not in positions:
         return Objection("the instance with the broken constraint was deleted")
 
-    around = _surroundings(ctx, frame.nodes, mover, (survey.layout.origin[instance], to))
-    residents = [*survey.layout.residents, *(other for other in around if other.record.uuid not in positions)]
-    layout = Layout(frame, residents, survey.groups)
+    around = _surroundings(ctx, frame.nodes, mover, (placed.layout.origin[instance], to))
+    residents = [*placed.layout.residents, *(other for other in around if other.record.uuid not in positions)]
+    layout = Layout(frame, residents, placed.groups)
     if owner_uuid:
         why = recheck.why_no_repair(layout, instance, positions[owner_uuid])
     elif task.is_relief:
-        planner = relief.planner(ctx, Layout(frame, residents, survey.groups), measured)  # it changes its layout
+        planner = relief.planner(ctx, Layout(frame, residents, placed.groups), measured)  # it changes its layout
         obstacle = planner.relieve(layout.origin[instance], np.array([instance]), np.array([to]))
         if obstacle is Obstacle.SETTLING:
             return Objection(obstacle.value, awaits_figures=True)
@@ -79,7 +79,7 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     # A migrating neighbour may end on either node. It counts on both for those who avoid it, and on neither for those
     # who need it: otherwise two instances could leave at once, each because the other is still there.
     settled = [other for other in residents if other is not mover and other.record.incoming_node is None]
-    without_migrating = Layout(frame, [mover, *settled], survey.groups)
+    without_migrating = Layout(frame, [mover, *settled], placed.groups)
     for view, at in ((layout, instance), (without_migrating, 0)):
         if why := recheck.why_harmful(view, at, to, is_repair=bool(owner_uuid)):
             return Objection(why, may_pass=True)

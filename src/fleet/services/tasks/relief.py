@@ -51,24 +51,24 @@ def preview(
     """`rounds` limits the moves of each node. The nodes in `without` neither give up nor get a guest."""
     ctx.views.refresh()
     frame = ctx.views.peek().frame
-    survey = planned_moves.Survey(ctx, frame, _resting(ctx))
-    plan = planner(ctx, survey.layout, planned_moves.readings(ctx, frame)).plan(
+    placed = planned_moves.PlacedInstances(ctx, frame, _resting(ctx))
+    plan = planner(ctx, placed.layout, planned_moves.readings(ctx, frame)).plan(
         max_moves=max_moves, rounds=rounds or max_moves, without=without
     )
-    moves = survey.moves(plan.moves)
+    moves = placed.moves(plan.moves)
     unrelieved = [
-        Unrelieved(node=node, reason=obstacle.code, detail=_in_words(survey, node, obstacle))
+        Unrelieved(node=node, reason=obstacle.code, detail=_in_words(placed, node, obstacle))
         for node, obstacle in sorted(plan.obstacles.items())
     ]
     reason = ""
     if not moves:
         reason = "no move helps now" if unrelieved else "no node is under pressure"
-    details = ReliefDetails(unrelieved=unrelieved, left_out=dict(survey.left_out))
+    details = ReliefDetails(unrelieved=unrelieved, left_out=dict(placed.left_out))
     pauses = max(Counter(move.source for move in moves).values(), default=1) - 1  # between the guests of one node
     return Task(
         kind=TaskKind.REBALANCE,
         moves=moves,
-        expected_seconds=survey.expected_seconds(moves) + pauses * SETTLE_SECONDS,
+        expected_seconds=placed.expected_seconds(moves) + pauses * SETTLE_SECONDS,
         details=details.stored(),
         params=RebalanceParams(max_moves=0, reason=reason).stored(),  # no moves are left for a further plan
         reason=reason,
@@ -85,11 +85,11 @@ def _resting(ctx: Context) -> set[str]:
     return resting
 
 
-def _in_words(survey: planned_moves.Survey, node: str, obstacle: Obstacle) -> str:
+def _in_words(placed: planned_moves.PlacedInstances, node: str, obstacle: Obstacle) -> str:
     if obstacle is not Obstacle.MUST_STAY:
         return str(obstacle.value)
-    uuids = [resident.record.uuid for resident in survey.layout.residents if resident.record.node == node]
-    reasons = Counter(survey.staying[uuid] for uuid in uuids if uuid in survey.staying)
+    uuids = [resident.record.uuid for resident in placed.layout.residents if resident.record.node == node]
+    reasons = Counter(placed.staying[uuid] for uuid in uuids if uuid in placed.staying)
     counts = ", ".join(f"{count} {reason}" for reason, count in reasons.most_common())
     return f"{obstacle.value} ({counts}); migrate or stop one yourself"
 

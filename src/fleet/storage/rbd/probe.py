@@ -29,7 +29,7 @@ from fleet.storage.rbd.notes import Note
 from fleet.storage.rbd.space import DATA_POOL_SETTING, read_data_pool
 
 MAP_SECONDS: Final = 55.0  # every fourth probe
-SURVEY_SECONDS: Final = 300.0
+INSPECTION_SECONDS: Final = 300.0
 PROBE_OBJECTS: Final = 64  # they lie in different placement groups
 OBJECT_SECONDS: Final = 20  # a little more than the time between two probes
 _WAITS: Final = frozenset({errno.ETIMEDOUT, errno.ENOSPC, errno.EDQUOT})
@@ -51,7 +51,7 @@ class Probe:
         self._sample = PoolSample()
         self._maps: list[PoolMap] = []  # of `ceph_pools`
         self._map_at = float("-inf")
-        self._survey_at = float("-inf")
+        self._inspect_at = float("-inf")
 
     def run(self) -> PoolSample:
         """For one thread. In a healthy pool, this is one write to each of Ceph's pools, and seldom more."""
@@ -63,7 +63,7 @@ class Probe:
                 self._write()
         except OSError:
             self._map_at = float("-inf")
-            self._survey_at = float("-inf")
+            self._inspect_at = float("-inf")
             raise
         addresses = source_addresses(self._ceph.config_file, self._maps[0].osd_addresses)
         return replace(self._sample, client_addresses=addresses)
@@ -96,14 +96,14 @@ class Probe:
         if data_pool != self._images.ceph_pool:
             self.ceph_pools.append(data_pool)
             maps.append(_usable_data_pool(dump, data_pool))
-        if maps != self._maps or time.monotonic() >= self._survey_at:
-            self._survey(identity, maps)
+        if maps != self._maps or time.monotonic() >= self._inspect_at:
+            self._inspect(identity, maps)
         elif self.has_undeletable:  # its warning should end soon after the purge, which any node may have made
             with suppress(OSError):  # a long listing must not take the pool offline
                 self._list_images()
         self._map_at = time.monotonic() + MAP_SECONDS
 
-    def _survey(self, identity: str, maps: list[PoolMap]) -> None:
+    def _inspect(self, identity: str, maps: list[PoolMap]) -> None:
         try:
             self._list_images()
             if not maps[0].is_full:
@@ -120,7 +120,7 @@ class Probe:
             is_nearly_full=any(pool_map.is_nearly_full for pool_map in maps),
         )
         self._maps = maps
-        self._survey_at = time.monotonic() + SURVEY_SECONDS
+        self._inspect_at = time.monotonic() + INSPECTION_SECONDS
 
     def _list_images(self) -> None:
         images = list(filter(None, map(GuestImage.parse, self._images.names(anew=True))))

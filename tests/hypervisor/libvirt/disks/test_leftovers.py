@@ -42,7 +42,7 @@ def guest_on_n1(rig: Outage, **fields) -> str:
 
 
 def only_leftover(rig: Outage, node: str | None = None) -> Leftover:
-    (leftover,) = catalogue.survey(rig.context, node).leftovers
+    (leftover,) = catalogue.search(rig.context, node).leftovers
     return leftover
 
 
@@ -118,7 +118,7 @@ def test_kept_disk_of_an_adopted_guest_goes_after_its_last_user(rig, uris, tmp_p
 
     original = disk.rename(tmp_path / "original")
     disk.write_bytes(b"a namesake")
-    assert catalogue.survey(rig.context).leftovers == []
+    assert catalogue.search(rig.context).leftovers == []
     original.replace(disk)
     assert_purged(rig, leftover)
     assert list(rig.driver("n2").folder.glob("*.kept-*")) == []
@@ -156,7 +156,7 @@ def test_old_copy_goes_only_while_the_guest_rests_on_other_files(rig, uris):
     copy.parent.mkdir(exist_ok=True)
     original.rename(copy)
     leftover = only_leftover(rig)
-    assert (leftover.origin, catalogue.survey(rig.context, "n1").leftovers) == ("old_copy", [])
+    assert (leftover.origin, catalogue.search(rig.context, "n1").leftovers) == ("old_copy", [])
     assert_refused(rig, leftover, "may be the only copy")
 
     original.mkdir()
@@ -166,7 +166,7 @@ def test_old_copy_goes_only_while_the_guest_rests_on_other_files(rig, uris):
     cancel_operation(rig.context, operation)
 
     rig.dead |= {"n2"}
-    assert list(catalogue.survey(rig.context).unanswered) == ["n2:default"]
+    assert list(catalogue.search(rig.context).unanswered) == ["n2:default"]
     assert_refused(rig, leftover, "cannot be checked: node n2")
     rig.dead -= {"n2"}
     assert_purged(rig, leftover)
@@ -222,7 +222,7 @@ def test_unknown_image_and_snapshot_are_purged_unless_a_domain_needs_them(rig, u
     Path(settings.blobs_path, "images").mkdir(parents=True, exist_ok=True)
     Path(settings.blobs_path, "images", image.file.sha256).touch()
     rig.driver("n1").create(replace(STOPPED, boot=image))
-    found = {leftover.origin: leftover for leftover in catalogue.survey(rig.context).leftovers}
+    found = {leftover.origin: leftover for leftover in catalogue.search(rig.context).leftovers}
 
     assert_refused(rig, found["unknown_image"], "boots from it")
     rig.dead |= {"n1"}

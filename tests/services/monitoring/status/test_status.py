@@ -281,7 +281,7 @@ def test_offline_pool_fails_storage(db, ctx):
     assert "pool ceph is offline or full on a, b, c" in problems(ctx)["storage"]
 
 
-def test_large_fleet_keeps_its_survey_and_an_unfinished_one_is_no(ctx, monkeypatch):
+def test_large_fleet_keeps_its_node_losses_and_unplanned_ones_are_no(ctx, monkeypatch):
     monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 2)
     reader = StatusReader(ctx)
     assert reader.read().can_lose_host

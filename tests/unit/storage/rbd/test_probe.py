@@ -35,7 +35,7 @@ def test_nodes_write_the_same_object_until_a_write_fails(monkeypatch):
     assert calls_of_newer.call_args == calls_of_older.call_args
 
 
-def test_purge_of_an_undeletable_leftover_is_noticed_before_the_next_survey(monkeypatch):
+def test_purge_of_an_undeletable_leftover_is_noticed_before_the_next_inspection(monkeypatch):
     monkeypatch.setattr(probe, "time", Mock(monotonic=lambda: 0))
     monkeypatch.setattr(probe, "pool_map_of", Mock())
     monkeypatch.setattr(probe, "read_data_pool", lambda images: "vms")

@@ -18,7 +18,7 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.boot import firmware, saved_variables
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
@@ -53,7 +53,9 @@ class FirmwareChange:
         if self.link.on_domain(spec.uuid, _has_memory):
             return False
         self.access.catch_up(spec.uuid)
-        return bool(self.link.on_domain(spec.uuid, partial(self._change, spec=spec), START_SECONDS, lane=Lane.GUEST))
+        return bool(
+            self.link.on_domain(spec.uuid, partial(self._change, spec=spec), START_SECONDS, lane=LibvirtLane.GUEST)
+        )
 
     def has_had_reset(self, uuid: str, reset_id: str) -> bool:
         definition = self.link.on_domain(uuid, self.link.definition)

@@ -38,7 +38,7 @@ from fleet.hypervisor.libvirt.boot.shared_tpm_copy import SharedTpmCopy
 from fleet.hypervisor.libvirt.boot.state_files import read_tpm_copy, write_tpm_copy
 from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.boot.tpm_identity import are_different_tpms
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, metadata_in
@@ -94,7 +94,7 @@ class GuestTpm:
                 self._make(domain.connect(), spec.uuid, root)
             self._mark(domain)
 
-        self._link.on_domain(spec.uuid, provide, START_SECONDS, lane=Lane.JOB)
+        self._link.on_domain(spec.uuid, provide, START_SECONDS, lane=LibvirtLane.JOB)
 
     def provide_for_new_domain(self, spec: DomainSpec, root: GuestVolumes) -> DomainSpec:
         """A guest whose state is missing is only defined, so that its owner can choose what happens."""
@@ -104,7 +104,7 @@ class GuestTpm:
             if spec.had_tpm:
                 return replace(spec, starts=spec.starts and not spec.virtual_hardware.tpm)
             make = partial(self._make, uuid=spec.uuid, root=root)
-            self._link.call(make, START_SECONDS, lane=Lane.GUEST, uuid=spec.uuid)
+            self._link.call(make, START_SECONDS, lane=LibvirtLane.GUEST, uuid=spec.uuid)
         return replace(spec, had_tpm=True)
 
     def require_for_start(self, domain: Any) -> None:
@@ -234,7 +234,7 @@ class GuestTpm:
             if not domain.isActive() and self.install(uuid, self._storage.volumes(uuid, guest.pool)):
                 self._mark(domain)
 
-        self._link.on_domain(uuid, install, START_SECONDS, lane=Lane.JOB)
+        self._link.on_domain(uuid, install, START_SECONDS, lane=LibvirtLane.JOB)
 
     def remove(self, uuid: str) -> None:
         """Remove the working state of a guest without a process."""

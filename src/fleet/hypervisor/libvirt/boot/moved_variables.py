@@ -18,7 +18,7 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables, write_variables
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
@@ -49,7 +49,7 @@ def follow_root(link: LibvirtConnection, storage: GuestStorage, uuid: str) -> No
 
     definition = link.on_domain(uuid, link.definition)
     if definition is not None and _is_behind(storage, definition):
-        link.on_domain(uuid, follow, START_SECONDS, lane=Lane.GUEST)
+        link.on_domain(uuid, follow, START_SECONDS, lane=LibvirtLane.GUEST)
 
 
 def copy_changes(link: LibvirtConnection, storage: GuestStorage, definition: ParsedDomain) -> bool:
@@ -83,8 +83,8 @@ def copy_changes(link: LibvirtConnection, storage: GuestStorage, definition: Par
         return True
     # The first lane keeps out a migration, and the second a start or a restore.
     if link.on_domain(guest.uuid, lambda domain: domain.isActive()):
-        return bool(link.on_domain(guest.uuid, copy_of_active, lane=Lane.JOB))
-    return bool(link.on_domain(guest.uuid, copy_of_stopped, lane=Lane.GUEST))
+        return bool(link.on_domain(guest.uuid, copy_of_active, lane=LibvirtLane.JOB))
+    return bool(link.on_domain(guest.uuid, copy_of_stopped, lane=LibvirtLane.GUEST))
 
 
 def copy_to(definition: ParsedDomain, folder: Path) -> None:

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.disk_rules import lacks_file
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
 from fleet.hypervisor.libvirt.boot.guest_tpm import GuestTpm
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
@@ -80,7 +80,7 @@ class DiskAccess:
 
         self.catch_up(uuid)
         try:
-            return self.link.on_domain(uuid, run, START_SECONDS, lane=Lane.JOB)
+            return self.link.on_domain(uuid, run, START_SECONDS, lane=LibvirtLane.JOB)
         finally:
             self.link.changed(uuid)
 

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.mirrors import Mirror, begin_mirror, ended_early, mirror_progress, mirrors_of
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, title_of
@@ -152,7 +152,7 @@ class DiskCopy:
                 volumes.discard_copy(tag)
 
     def _ask_qemu(self, source: str, action: Callable[[Any], T]) -> T:
-        return self.link.call(action, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=source)
+        return self.link.call(action, DISK_CALL_SECONDS, lane=LibvirtLane.GUEST, uuid=source)
 
     def _begin(
         self,
@@ -218,7 +218,7 @@ class DiskCopy:
                         if attempt.key in location:
                             domain.blockJobAbort(mirror.target)
 
-        self.link.call(end_mirrors, DISK_CALL_SECONDS, lane=Lane.STEER, uuid=attempt.source)
+        self.link.call(end_mirrors, DISK_CALL_SECONDS, lane=LibvirtLane.STEER, uuid=attempt.source)
 
 
 def _capture(clones: Iterable[Clone]) -> None:

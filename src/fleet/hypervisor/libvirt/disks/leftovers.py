@@ -7,7 +7,7 @@ from pathlib import Path, PurePath
 from typing import Any, Final, TypeVar
 
 from fleet.hypervisor.libvirt import adoption
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.file_users import FileUsers
@@ -134,7 +134,7 @@ class GuestLeftovers:
     def entry_user(self, pool: Pool, name: str) -> str | None:
         _require_entry_name(name)
         locations = self._read(pool, partial(pool.locations_in, name))
-        return self.link.call(partial(self._user_of, pool=pool, locations=locations), lane=Lane.GUEST)
+        return self.link.call(partial(self._user_of, pool=pool, locations=locations), lane=LibvirtLane.GUEST)
 
     def purge_entry(self, pool: Pool, name: str, stamp: str, leftover_id: str) -> bool:
         _require_entry_name(name)
@@ -149,14 +149,14 @@ class GuestLeftovers:
         with file_errors(f"{name} cannot be removed"):
             if is_note(name):
                 purge = partial(self._purge_kept, note=pool.folder / name, stamp=stamp)
-                self.link.call(purge, lane=Lane.JOB, uuid=uuid)
+                self.link.call(purge, lane=LibvirtLane.JOB, uuid=uuid)
                 return True
             if nested_name.startswith(STAGING_PREFIX):
                 pool.require_unchanged(name, stamp)
                 GuestSwaps(self.link, self.storage, uuid).give_up(nested_name)
                 return True
             # The lane keeps out an `add_disk`, which takes over a volume that has the name of its disk.
-            withdrawn = self.link.call(withdraw, lane=Lane.JOB, uuid=uuid)
+            withdrawn = self.link.call(withdraw, lane=LibvirtLane.JOB, uuid=uuid)
             try:
                 TimeLimit(ERASE_SECONDS).run(partial(pool.erase, withdrawn))
             except TimeoutError:

@@ -38,7 +38,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.disk_rules import spare_in_use
 from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
-from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.disks import changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
@@ -164,7 +164,7 @@ class DiskMoves:
                 moved_variables.follow_root(self.link, self.storage, uuid)
         return self._call(uuid, partial(self._discard, name=name, pool=pool, suffix=suffix))
 
-    def _call(self, uuid: str, action: Callable[[Any], T], lane: Lane = Lane.GUEST) -> T:
+    def _call(self, uuid: str, action: Callable[[Any], T], lane: LibvirtLane = LibvirtLane.GUEST) -> T:
         """The guest's lane keeps out its start, and the steps of other attempts."""
 
         def run(connection: Any) -> T:
@@ -251,7 +251,7 @@ class DiskMoves:
 
         while True:
             seen = self.link.events[job.holder]
-            report = self._call(spec.uuid, read_progress, Lane.STEER)
+            report = self._call(spec.uuid, read_progress, LibvirtLane.STEER)
             spec.progress(report)
             if report == CAUGHT_UP:
                 return
@@ -376,11 +376,11 @@ class DiskMoves:
 
         read_stored = partial(stored_tree, self.link.libvirt)
         live = self._call(uuid, end_mirror)
-        stored = self._call(uuid, read_stored, Lane.QUICK)
+        stored = self._call(uuid, read_stored, LibvirtLane.QUICK)
         if self._moved_disks(uuid, live) or self._moved_disks(uuid, stored):
-            self._call(uuid, list_pools, Lane.JOB)  # the lane of all writers of the metadata
+            self._call(uuid, list_pools, LibvirtLane.JOB)  # the lane of all writers of the metadata
             self.link.changed(uuid)
-            stored = self._call(uuid, read_stored, Lane.QUICK)
+            stored = self._call(uuid, read_stored, LibvirtLane.QUICK)
         return disks_in(stored)
 
     def _end_mirror(self, guest: Any) -> None:

@@ -36,7 +36,7 @@ from fleet.hypervisor.libvirt.boot.state_files import (
     unpack_state,
     write_tpm_copy,
 )
-from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
@@ -97,7 +97,7 @@ class DiskInstall:
 
             with file_errors("the snapshot cannot be put in place"):
                 # The lane keeps a start of the guest out until the call has ended.
-                self.link.call(put_in_place, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
+                self.link.call(put_in_place, DISK_CALL_SECONDS, lane=LibvirtLane.GUEST, uuid=self.spec.uuid)
             with file_errors("an earlier restore cannot be removed", Fault.UNFINISHED, transient=True):
                 for earlier in superseded:
                     earlier.remove()

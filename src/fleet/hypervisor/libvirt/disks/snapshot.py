@@ -29,7 +29,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.disk_stream.nbd import NbdClient, NbdError
 from fleet.hypervisor.contract import DiskCopyOut
-from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
 from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
@@ -111,7 +111,7 @@ class DiskExport:
                 raise_if_cancelled(cancelled)
                 begin = partial(self._begin, disks=disks)
                 seconds = DISK_CALL_SECONDS + self.freeze_seconds
-                moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
+                moment = self.link.call(begin, seconds, lane=LibvirtLane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = read_state(guest.disks).packed()
             with (
                 self._watching(require_scratch_room, WATCH_SECONDS),
@@ -277,7 +277,7 @@ class DiskExport:
                 yield clients
         except NbdError as error:
             failure = error
-        if not self.link.call(have_jobs, lane=Lane.STEER, uuid=self.uuid):
+        if not self.link.call(have_jobs, lane=LibvirtLane.STEER, uuid=self.uuid):
             problem = "the copy of the disk ended early, because the guest stopped or its job was aborted"
             raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True) from failure
         if failure is None:
@@ -313,7 +313,7 @@ class DiskExport:
             return True
 
         deadline = time.monotonic() + ABORT_SECONDS
-        while not self.link.call(end, DISK_CALL_SECONDS, lane=Lane.STEER, uuid=self.uuid):
+        while not self.link.call(end, DISK_CALL_SECONDS, lane=LibvirtLane.STEER, uuid=self.uuid):
             if time.monotonic() > deadline:
                 raise HypervisorError(Fault.TIMED_OUT, f"QEMU did not end its backup job within {ABORT_SECONDS:g} s")
             time.sleep(POLL_SECONDS)

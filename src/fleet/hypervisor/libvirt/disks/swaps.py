@@ -8,7 +8,7 @@ from typing import Any, Final
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import DISK_CALL_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.xml.board import renew_generation_id
 from fleet.hypervisor.libvirt.xml.disk_bus import is_on_sata, move_to_sata
 from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
@@ -58,7 +58,7 @@ class GuestSwaps:
             with tpm_lock:  # a copy of the TPM would bring the former state back from the pool, or into it
                 self._settle(connection, swap)
 
-        self.link.call(settle, DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+        self.link.call(settle, DISK_CALL_SECONDS, lane=LibvirtLane.GUEST, uuid=self.uuid)
 
     def give_up(self, name: str) -> None:
         """Remove a swap from all its pools; REFUSED if it can still be completed."""
@@ -72,7 +72,7 @@ class GuestSwaps:
 
         for swap in self.unfinished():
             if swap.name == name:
-                self.link.call(partial(remove, swap=swap), DISK_CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+                self.link.call(partial(remove, swap=swap), DISK_CALL_SECONDS, lane=LibvirtLane.GUEST, uuid=self.uuid)
 
     def carry_out(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
         """Commit and complete a staged swap, inside a call to libvirt."""

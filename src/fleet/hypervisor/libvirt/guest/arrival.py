@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.xml.elements import find_or_add
 from fleet.storage.guests import GuestStorage
@@ -91,7 +91,7 @@ def release_on_receipt(link: LibvirtConnection, storage: GuestStorage, uuid: str
             release(link.libvirt, domain)
 
     if receipt is not None and storage.markers(uuid, receipt.pool).has_receipt(receipt.key):
-        link.on_domain(uuid, release_same_copy, lane=Lane.STEER)
+        link.on_domain(uuid, release_same_copy, lane=LibvirtLane.STEER)
 
 
 def _awaited_receipt(lib: Any, domain: Any) -> Receipt | None:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.load import GuestCounters
 
@@ -23,7 +23,7 @@ def read_counters(link: LibvirtConnection) -> dict[str, GuestCounters]:
             break
         with suppress(HypervisorError):  # the guest is foreign, has ended or hangs
             read = partial(_with_disks, link, counters)
-            guests[uuid] = link.on_domain(uuid, read, seconds, lane=Lane.GUEST) or counters
+            guests[uuid] = link.on_domain(uuid, read, seconds, lane=LibvirtLane.GUEST) or counters
     return guests
 
 

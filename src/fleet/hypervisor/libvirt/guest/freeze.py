@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
 from fleet.model.driver_errors import HypervisorError
 from fleet.telemetry import get_logger
@@ -79,7 +79,7 @@ class GuestFreeze:
             in_thread("thaw", self._insist)
 
     def _try_to_thaw(self) -> bool:
-        if self.may_be_frozen and self.link.on_domain(self.uuid, self._ask_to_thaw, lane=Lane.GUEST) is None:
+        if self.may_be_frozen and self.link.on_domain(self.uuid, self._ask_to_thaw, lane=LibvirtLane.GUEST) is None:
             return True  # the domain is gone
         return not self.may_be_frozen
 

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.disks.changes import live_tree
 from fleet.hypervisor.libvirt.disks.mirrors import mirrors_of
 from fleet.hypervisor.libvirt.guest import arrival
@@ -21,7 +21,7 @@ ROOM_BYTES_MIN: Final = GIB  # with less, the guest would soon be paused again
 def has_room_again(link: LibvirtConnection, uuid: str, limit: TimeLimit) -> bool:
     if link.is_stalled(uuid):  # its QEMU may hang
         return False
-    folders = link.on_domain(uuid, partial(_full_folders, link.libvirt), GUEST_SECONDS, lane=Lane.GUEST)
+    folders = link.on_domain(uuid, partial(_full_folders, link.libvirt), GUEST_SECONDS, lane=LibvirtLane.GUEST)
     if not folders:
         return False
     try:
@@ -34,7 +34,7 @@ def waits_for_room(link: LibvirtConnection, uuid: str) -> bool:
     """Whichever file had no room: a disk, a network disk, or a snapshot's scratch file."""
     if link.is_stalled(uuid):
         return False
-    return bool(link.on_domain(uuid, partial(_lacks_room, link.libvirt), GUEST_SECONDS, lane=Lane.GUEST))
+    return bool(link.on_domain(uuid, partial(_lacks_room, link.libvirt), GUEST_SECONDS, lane=LibvirtLane.GUEST))
 
 
 def resume(link: LibvirtConnection, uuid: str) -> None:
@@ -57,7 +57,7 @@ def _resume_if(link: LibvirtConnection, uuid: str, is_wanted: Callable[[Any, Any
             domain.resume()
             set_clock(lib, domain)
 
-    link.on_domain(uuid, resume_undisturbed, lane=Lane.GUEST)
+    link.on_domain(uuid, resume_undisturbed, lane=LibvirtLane.GUEST)
 
 
 def has_paused(lib: Any, domain: Any) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import Keyboard
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.guest.screen import require_no_transfer
 from fleet.hypervisor.libvirt.xml.display import has_display
 from fleet.model.display import NoScreen
@@ -32,7 +32,7 @@ def open_keyboard(link: LibvirtConnection, uuid: str) -> Keyboard | NoScreen:
         domain = _listening_domain(link, connection, uuid)
         return domain.ID(), domain.XMLDesc(0)
 
-    run, xml = link.call(inspect, OPEN_SECONDS, lane=Lane.GUEST, uuid=uuid)
+    run, xml = link.call(inspect, OPEN_SECONDS, lane=LibvirtLane.GUEST, uuid=uuid)
     live = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     if not has_display(live):
         return NoScreen.NO_DISPLAY
@@ -55,7 +55,7 @@ class _LibvirtKeyboard(Keyboard):
                 raise refused("the guest has been started anew")
             domain.sendKey(self._link.libvirt.VIR_KEYCODE_SET_LINUX, HOLD_MS, list(keys), len(keys), 0)
 
-        self._link.call(send, lane=Lane.GUEST, uuid=self._uuid)
+        self._link.call(send, lane=LibvirtLane.GUEST, uuid=self._uuid)
         self._pause(max(interval_ms, 2 * HOLD_MS * len(keys)) / 1000)
 
     def _pause(self, seconds: float) -> None:
@@ -81,7 +81,7 @@ class _LibvirtKeyboard(Keyboard):
             return {name: value for _, stats in found for name, value in stats.items() if name.endswith(".delay")}
 
         with suppress(HypervisorError):  # the key may have switched the guest off
-            return self._link.call(read, lane=Lane.GUEST, uuid=self._uuid)
+            return self._link.call(read, lane=LibvirtLane.GUEST, uuid=self._uuid)
         return {}
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
@@ -93,7 +93,7 @@ def is_suspended(lib: Any, state: int, reason: int) -> bool:
 
 def _try_to_end(link: LibvirtConnection, uuid: str) -> None:
     with logged_errors(_log, "guest.not_resumed", instance_id=uuid):
-        link.on_domain(uuid, partial(end_pause, link.libvirt), lane=Lane.STEER)
+        link.on_domain(uuid, partial(end_pause, link.libvirt), lane=LibvirtLane.STEER)
 
 
 def _is_held(domain: Any) -> bool:

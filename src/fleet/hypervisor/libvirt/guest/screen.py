@@ -4,7 +4,7 @@ import socket
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.xml.display import can_take_vnc, has_display, vnc_index
 from fleet.model.display import NoScreen
 from fleet.model.driver_errors import refused
@@ -28,7 +28,7 @@ def open_screen(link: LibvirtConnection, uuid: str) -> socket.socket | NoScreen:
         screen.set_inheritable(False)
         return screen
 
-    screen = link.on_domain(uuid, connect, OPEN_SCREEN_SECONDS, lane=Lane.GUEST)  # it asks QEMU, which may hang
+    screen = link.on_domain(uuid, connect, OPEN_SCREEN_SECONDS, lane=LibvirtLane.GUEST)  # it asks QEMU, which may hang
     if screen is None:
         raise refused("the guest does not run")
     return screen

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.model.display import NoScreen
 from fleet.model.driver_errors import refused
 from fleet.model.screen_limits import PNG_SIGNATURE, SCREENSHOT_BYTES_MAX, SCREENSHOT_SECONDS
@@ -40,7 +40,7 @@ def take_screenshot(link: LibvirtConnection, uuid: str, head: int) -> bytes | No
                 stream.abort()  # the connection serves other calls afterwards
             raise
 
-    picture = link.call(take, SCREENSHOT_SECONDS, lane=Lane.GUEST, uuid=uuid)
+    picture = link.call(take, SCREENSHOT_SECONDS, lane=LibvirtLane.GUEST, uuid=uuid)
     if isinstance(picture, NoScreen):
         return picture
     png = as_png(picture)

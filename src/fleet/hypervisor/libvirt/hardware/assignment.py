@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 from fleet import sysfs
 from fleet.hypervisor import hardware_rules
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.hardware.check import core_problems, device_problems, page_problems, port_problems
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
@@ -101,7 +101,7 @@ class HardwareAssigner:
             return None  # the file is incomplete; the start discards it, and boots the guest
 
     def assign(self, spec: DomainSpec) -> None:
-        if not self.link.on_domain(spec.uuid, partial(self._assign, spec=spec), START_SECONDS, lane=Lane.GUEST):
+        if not self.link.on_domain(spec.uuid, partial(self._assign, spec=spec), START_SECONDS, lane=LibvirtLane.GUEST):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {spec.uuid}")
         self.confinement.follow(spec.hardware)
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet import sysfs
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.hypervisor.libvirt.xml.hardware import (
     ALL_CPUS,
@@ -68,7 +68,7 @@ class Confinement:
         failure = None
         for uuid, change, consequence in self._changes():
             try:
-                self._link.on_domain(uuid, change, lane=Lane.GUEST)
+                self._link.on_domain(uuid, change, lane=LibvirtLane.GUEST)
             except HypervisorError as error:
                 if error.fault is not Fault.NO_SUCH_DOMAIN:
                     failure = HypervisorError(error.fault, f"domain {uuid} {consequence}: {error.detail}")

@@ -28,7 +28,7 @@ PAGE_NODES: Final = 1000
 
 
 @dataclass(slots=True)
-class Survey:
+class NodeLosses:
     """It leaves out the nodes that are missing already. A guest is given as `NAMESPACE/NAME on NODE`."""
 
     guests_by_node: dict[str, int] = field(default_factory=dict)
@@ -39,7 +39,7 @@ class Survey:
     nodes_by_unusable_pool: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
 
 
-def take(ctx: Context) -> Survey:
+def assess(ctx: Context) -> NodeLosses:
     db = ctx.database
     frame = ctx.views.peek().frame.with_open(returns.last_resorts(db))
     reader = GuestReader(db, frame)
@@ -49,25 +49,25 @@ def take(ctx: Context) -> Survey:
     stopped = recovery_obstacles.stopped_instances(db)
     not_running = recovery_obstacles.not_running_instances(db)
     deadline = ctx.elapsed() + PLANNING_SECONDS
-    survey = Survey()
+    losses = NodeLosses()
     for node in _present_nodes(db):
         for pool in _unusable_pools(node):
-            survey.nodes_by_unusable_pool[pool].append(node.name)
+            losses.nodes_by_unusable_pool[pool].append(node.name)
         running = [guest for guest in guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
         names = {guest.uuid: f"{qualified(guest.namespace, guest.name)} on {node.name}" for guest in running}
-        survey.guests_by_node[node.name] = len(running)
+        losses.guests_by_node[node.name] = len(running)
         for guest in running:
             if guests_by_node.origins[guest.home].lost_disks(guest):
-                survey.with_local_disk.append(names[guest.uuid])
+                losses.with_local_disk.append(names[guest.uuid])
         if running and ctx.elapsed() >= deadline:
-            survey.unplanned_nodes.append(node.name)
+            losses.unplanned_nodes.append(node.name)
             continue
         for guest in without_destination(margins, node.name, running):
             if would_wait(margins.destinations(), guest, not_running):
-                survey.waiting_replicas.append(names[guest.uuid])
+                losses.waiting_replicas.append(names[guest.uuid])
             else:
-                survey.stranded.append(names[guest.uuid])
-    return survey
+                losses.stranded.append(names[guest.uuid])
+    return losses
 
 
 def _present_nodes(db: Database) -> Iterator[SampledNode]:

@@ -14,7 +14,7 @@ from fleet.services.monitoring.attention import Attention
 from fleet.services.monitoring.status import control_plane, node_losses, restarts
 from fleet.services.monitoring.status.check import Check
 from fleet.services.monitoring.status.host_names import NO_NAMES, HostNames
-from fleet.services.monitoring.status.node_losses import Survey
+from fleet.services.monitoring.status.node_losses import NodeLosses
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class Status:
 
 
 class StatusReader:
-    """Keep one for each process, and call it from one thread at a time: it remembers the survey of a large fleet."""
+    """Keep one for each process, and call it from one thread at a time: it remembers the losses of a large fleet."""
 
     def __init__(
         self, ctx: Context, certificate_expiry: Callable[[], int | None] = lambda: None, names: HostNames = NO_NAMES
@@ -37,8 +37,8 @@ class StatusReader:
         self._ctx = ctx
         self._certificate_expiry = certificate_expiry
         self._names = names
-        self._survey = Survey()
-        self._survey_due = -math.inf
+        self._losses = NodeLosses()
+        self._losses_due = -math.inf
 
     def read(self) -> Status:
         ctx = self._ctx
@@ -52,23 +52,23 @@ class StatusReader:
             ]
             served = expiring.of_api(ctx.settings.node_name, self._certificate_expiry())
             troubles = attention.read(db, None, served)
-            self._renew_survey()
+            self._renew_losses()
         states = servers.result()
         checks = [
             control_plane.database_servers(states, self._names),
             *(probe.result() for probe in probes),
             control_plane.reconciler(db, troubles),
-            restarts.storage(self._survey),
-            restarts.fencing(ctx, self._survey),
-            restarts.room(self._survey, opening_times(ctx)),
+            restarts.storage(self._losses),
+            restarts.fencing(ctx, self._losses),
+            restarts.room(self._losses, opening_times(ctx)),
             control_plane.backups(db, troubles),
         ]
         return Status(checks, troubles, states)
 
-    def _renew_survey(self) -> None:
+    def _renew_losses(self) -> None:
         began = self._ctx.elapsed()
-        if began < self._survey_due:
+        if began < self._losses_due:
             return
-        self._survey = node_losses.take(self._ctx)
-        if len(self._survey.guests_by_node) > overview.SMALL_FLEET_NODES:
-            self._survey_due = began + pause_after(self._ctx.elapsed() - began)
+        self._losses = node_losses.assess(self._ctx)
+        if len(self._losses.guests_by_node) > overview.SMALL_FLEET_NODES:
+            self._losses_due = began + pause_after(self._ctx.elapsed() - began)

@@ -10,7 +10,7 @@ from fleet.model.timestamps import format_minute
 from fleet.services.base.context import Context
 from fleet.services.fencing import recovery_forecast
 from fleet.services.monitoring.status.check import Check, Problem
-from fleet.services.monitoring.status.node_losses import Survey
+from fleet.services.monitoring.status.node_losses import NodeLosses
 from fleet.services.tasks.steps import listed
 
 FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX
@@ -29,42 +29,42 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
 }
 
 
-def storage(survey: Survey) -> Check:
+def storage(losses: NodeLosses) -> Check:
     problems = []
-    for pool, nodes in sorted(survey.nodes_by_unusable_pool.items()):
+    for pool, nodes in sorted(losses.nodes_by_unusable_pool.items()):
         next_step = f"repair the storage; `fleet node show {nodes[0]}` gives the cause"
         problems.append(Problem(f"pool {pool} is offline or full on {listed(nodes)}", next_step))
-    if survey.with_local_disk:
-        detail = f"these guests have a local disk: {listed(sorted(survey.with_local_disk))}"
+    if losses.with_local_disk:
+        detail = f"these guests have a local disk: {listed(sorted(losses.with_local_disk))}"
         problems.append(Problem(detail, "move each disk to a shared pool with `fleet instance disk move`"))
-    guests = sum(survey.guests_by_node.values())
-    summary = f"running guests with only shared disks: {guests - len(survey.with_local_disk)} of {guests}"
+    guests = sum(losses.guests_by_node.values())
+    summary = f"running guests with only shared disks: {guests - len(losses.with_local_disk)} of {guests}"
     return Check(subject="storage", summary=summary, problems=problems)
 
 
-def room(survey: Survey, opening_times: Mapping[str, int]) -> Check:
+def room(losses: NodeLosses, opening_times: Mapping[str, int]) -> Check:
     problems = []
     notes = []
-    if survey.stranded:
-        detail = f"no other node can take {listed(sorted(survey.stranded))}"
+    if losses.stranded:
+        detail = f"no other node can take {listed(sorted(losses.stranded))}"
         next_step = "open or add a node, or free room; `fleet capacity --survive node` says why"
         if opening_times:
             last_opening = format_minute(max(opening_times.values()))
             next_step = f"wait until about {last_opening}, when fleet uncordons {listed(sorted(opening_times))}"
         problems.append(Problem(detail, next_step))
-    if survey.unplanned_nodes:
-        detail = f"there was no time to plan the loss of {listed(survey.unplanned_nodes)}"
+    if losses.unplanned_nodes:
+        detail = f"there was no time to plan the loss of {listed(losses.unplanned_nodes)}"
         problems.append(Problem(detail, "run `fleet capacity --survive node`"))
-    if survey.waiting_replicas:
-        notes.append(f"these replicas would wait while their siblings run: {listed(sorted(survey.waiting_replicas))}")
-    guests = sum(survey.guests_by_node.values())
-    unplanned = sum(survey.guests_by_node[node] for node in survey.unplanned_nodes)
-    placed = guests - unplanned - len(survey.stranded) - len(survey.waiting_replicas)
+    if losses.waiting_replicas:
+        notes.append(f"these replicas would wait while their siblings run: {listed(sorted(losses.waiting_replicas))}")
+    guests = sum(losses.guests_by_node.values())
+    unplanned = sum(losses.guests_by_node[node] for node in losses.unplanned_nodes)
+    placed = guests - unplanned - len(losses.stranded) - len(losses.waiting_replicas)
     summary = f"running guests with a destination: {placed} of {guests}"
     return Check(subject="room", summary=summary, problems=problems, notes=notes)
 
 
-def fencing(ctx: Context, survey: Survey) -> Check:
+def fencing(ctx: Context, losses: NodeLosses) -> Check:
     obstacles = recovery_obstacles.read(ctx.database)
     if obstacles.of_all:
         problem = Problem(obstacles.of_all.detail, NEXT_STEPS[obstacles.of_all.reason])
@@ -72,13 +72,13 @@ def fencing(ctx: Context, survey: Survey) -> Check:
     problems = list(_cluster_problems(ctx))
     if (obstacles.age_seconds or 0) > FORECAST_AGE_SECONDS_MAX:
         problems.append(Problem("the forecast is out of date", NEXT_STEPS[FenceReason.UNKNOWN]))
-    hindered = [node for node in survey.guests_by_node if node in obstacles.by_node]
+    hindered = [node for node in losses.guests_by_node if node in obstacles.by_node]
     empty = []
     nodes_by_reason = defaultdict(list)
     for node in hindered:
         reason = obstacles.by_node[node].reason
         # That reason also covers domains which the ledger does not know.
-        if survey.guests_by_node[node] or reason == FenceReason.GUEST_CANNOT_RESTART:
+        if losses.guests_by_node[node] or reason == FenceReason.GUEST_CANNOT_RESTART:
             nodes_by_reason[reason].append(node)
         else:
             empty.append(node)
@@ -87,7 +87,7 @@ def fencing(ctx: Context, survey: Survey) -> Check:
         if others:
             detail += f"; likewise {listed(others)}"
         problems.append(Problem(detail, NEXT_STEPS.get(reason, _SHOW_ALL).format(node=first)))
-    bmc_only = [node for node in recovery_obstacles.bmc_only(ctx.database) if survey.guests_by_node.get(node)]
+    bmc_only = [node for node in recovery_obstacles.bmc_only(ctx.database) if losses.guests_by_node.get(node)]
     if bmc_only:
         detail = f"guests on {listed(bmc_only)} restart only if the BMC answers, and a power cut silences it"
         problems.append(Problem(detail, _ADD_FALLBACK))
@@ -95,7 +95,7 @@ def fencing(ctx: Context, survey: Survey) -> Check:
     if nodes_by_reason or bmc_only:
         # The other lines are read now, so just after a repair they can contradict this one.
         notes.append(f"these obstacles were found {obstacles.age_seconds or 0:.0f} s ago; a repair shows with a delay")
-    nodes = len(survey.guests_by_node)
+    nodes = len(losses.guests_by_node)
     return Check(
         subject="fencing",
         summary=f"nodes without an obstacle: {nodes - len({*hindered, *bmc_only})} of {nodes}",

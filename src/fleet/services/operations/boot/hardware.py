@@ -28,13 +28,13 @@ from fleet.services.operations.engine.held_operation import HeldOperation, Text,
 
 
 @dataclass(frozen=True, slots=True)
-class Equipment:
+class BootSpec:
     spec: DomainSpec  # for `Hypervisor.assign`
     problem: str | None = None  # why the guest must not boot with it
     is_replaceable: bool = False  # other cores or pages would solve the problem
 
 
-def equipment_of(operation: HeldOperation, instance: InstanceView) -> Equipment | None:
+def boot_spec_of(operation: HeldOperation, instance: InstanceView) -> BootSpec | None:
     """Return what the instance holds on the operation's node. None: its domain stays as it is."""
     node_id = operation.leased.node_id
     charge = charges.on_node(operation.db, instance.uuid, node_id)
@@ -47,12 +47,12 @@ def equipment_of(operation: HeldOperation, instance: InstanceView) -> Equipment 
     spec = definition_of(operation, without_image, user_data="", ssh_keys=(), **size._asdict()).require()
     objection = second_copies.objection_to_boot(operation.db, instance)
     if objection is not None:
-        return Equipment(spec, objection.reason if objection.is_final else f"its boot {objection.reason}")
+        return BootSpec(spec, objection.reason if objection.is_final else f"its boot {objection.reason}")
     offered = supplies.of_nodes(operation.db, [node_id]).get(node_id, ()) if charge.holdings else ()
     for holding in sorted(charge.holdings, key=is_replaceable):
         if problem := _problem_of(holding, offered):
-            return Equipment(spec, problem, is_replaceable(holding))
-    return Equipment(spec)
+            return BootSpec(spec, problem, is_replaceable(holding))
+    return BootSpec(spec)
 
 
 def _problem_of(holding: Holding, offered: Sequence[Supply]) -> str | None:
@@ -82,7 +82,7 @@ def _problem_of(holding: Holding, offered: Sequence[Supply]) -> str | None:
     OperationKind.CHANGE_DISC,
     *DISK_KINDS,
 )
-def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float) -> Equipment | None:
+def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float) -> BootSpec | None:
     """Replace the cores and pages of a domain without a process. None: ask again, a newer sample may help."""
     operation.require_charge()
     instance = operation.instance()
@@ -93,16 +93,16 @@ def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float
     replaceable = [holding for holding in charge.holdings if is_replaceable(holding)]
     has_new_sample = node.sample_age_seconds is not None and node.sample_age_seconds < failed_seconds_ago
     if not any(is_lost(supply) and held_of(supply, replaceable) for supply in node.supplies):
-        return equipment_of(operation, instance) if has_new_sample else None
+        return boot_spec_of(operation, instance) if has_new_sample else None
 
     (outcome,) = apply(operation.db, [_replacing(operation, instance, charge, error)])
-    equipment = equipment_of(operation, instance)
+    boot_spec = boot_spec_of(operation, instance)
     if isinstance(outcome, Admitted):
-        return equipment
-    if equipment is None or not isinstance(outcome, Refused) or (outcome.ineligible and not has_new_sample):
+        return boot_spec
+    if boot_spec is None or not isinstance(outcome, Refused) or (outcome.ineligible and not has_new_sample):
         return None
     remedy = "discard its saved memory" if instance.sleeping else "migrate or resize the instance"
-    return Equipment(equipment.spec, f"{error}; its node has no replacement, so repair the host, or {remedy}")
+    return BootSpec(boot_spec.spec, f"{error}; its node has no replacement, so repair the host, or {remedy}")
 
 
 def _replacing(operation: HeldOperation, instance: InstanceView, charge: Charge, error: str) -> Plan:

@@ -34,7 +34,7 @@ from fleet.model.virtual_hardware import with_cdrom
 from fleet.services.base.context import Context
 from fleet.services.images import cdroms as iso_images
 from fleet.services.operations.acceptance import read_situation, require_accepted
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.disks.data_disks import interruption_of
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.engine.definition import definition_of
@@ -120,7 +120,7 @@ def _settled(situation: Situation, wanted: CdromParams) -> AcceptedRequest | Non
 class CdromJob:
     spec: DomainSpec  # as it is afterwards
     sleeping: bool
-    equipment: Equipment | None  # of a sleeping guest
+    boot_spec: BootSpec | None  # of a sleeping guest
 
 
 @operation_call("cdrom.begin", KIND)
@@ -141,7 +141,7 @@ def begin(operation: HeldOperation) -> CdromJob | WorkResult:
     return CdromJob(
         spec=spec.with_cdrom(CdromParams.of(operation.leased.params).drive, _new_cdrom(operation)),
         sleeping=instance.sleeping,
-        equipment=equipment_of(operation, instance) if instance.sleeping else None,
+        boot_spec=boot_spec_of(operation, instance) if instance.sleeping else None,
     )
 
 

@@ -24,7 +24,7 @@ from fleet.model.operation_params import ResizeParams
 from fleet.model.request import CPUS_MAX
 from fleet.model.sizes import GuestSizes, Size, applies, larger, smaller
 from fleet.services.base.calls import Id, NodeScope, node_call
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.engine import stalls
 from fleet.services.operations.engine.held_operation import (
     BEING_DELETED,
@@ -45,7 +45,7 @@ KINDS: Final = (OperationKind.RESIZE, OperationKind.MIGRATE)
 class ResizeJob:
     running: bool
     problem: str | None  # why the worker must leave the domain as it is
-    equipment: Equipment | None = None
+    boot_spec: BootSpec | None = None
 
 
 def _target(operation: HeldOperation) -> Size:
@@ -70,7 +70,7 @@ def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
         return operation.wait_while(operation.is_blocked)
     elif larger(instance.size, target) != instance.size:
         problem = "an earlier attempt failed and released the new size"
-    return ResizeJob(instance.state is InstanceState.RUNNING, problem, equipment_of(operation, instance))
+    return ResizeJob(instance.state is InstanceState.RUNNING, problem, boot_spec_of(operation, instance))
 
 
 @operation_call("resize.version", *KINDS)

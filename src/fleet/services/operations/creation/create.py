@@ -26,7 +26,7 @@ from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.operation_params import CreateParams
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.boot import boot_settings, second_copies
@@ -123,7 +123,7 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     )
 
 
-@operation_call("create.decline", OperationKind.CREATE, lane=Lane.SLOW)
+@operation_call("create.decline", OperationKind.CREATE, lane=NodeCallLane.SLOW)
 def decline(operation: HeldOperation, reason: Text, preflight: Details | None = None) -> bool:
     """Let the scheduler choose another node. False: the create stays. `preflight` has the figures of a failed check."""
     operation.require_charge()

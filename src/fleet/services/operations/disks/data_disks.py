@@ -32,7 +32,7 @@ from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.engine import awaited_copies, disk_waits, stalls, undo
 from fleet.services.operations.engine.guest_facts import facts_of
 from fleet.services.operations.engine.held_operation import (
@@ -65,11 +65,11 @@ _IN_DOUBT: Final = {
 class DiskJob:
     running: bool
     sleeping: bool
-    equipment: Equipment | None
+    boot_spec: BootSpec | None
 
 
 def job_for(operation: HeldOperation, instance: InstanceView) -> DiskJob:
-    return DiskJob(instance.state is InstanceState.RUNNING, instance.sleeping, equipment_of(operation, instance))
+    return DiskJob(instance.state is InstanceState.RUNNING, instance.sleeping, boot_spec_of(operation, instance))
 
 
 @operation_call("disk.begin", *CHANGE_KINDS)

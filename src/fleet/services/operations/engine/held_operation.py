@@ -40,7 +40,7 @@ from fleet.model.operation import (
 from fleet.model.operation_params import ForkParams
 from fleet.model.progress import ProgressReport
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import CALLS, Id, Lane, NodeCall, NodeScope, P, R, node_call
+from fleet.services.base.calls import CALLS, Id, NodeCall, NodeCallLane, NodeScope, P, R, node_call
 from fleet.services.operations.engine.guest_facts import (
     FACT_LENGTH_MAX,
 )
@@ -242,7 +242,7 @@ def voiding(*ended: StoredOperation) -> list[InstanceChange]:
 
 
 def operation_call(
-    name: str, *kinds: OperationKind, lane: Lane = Lane.NORMAL
+    name: str, *kinds: OperationKind, lane: NodeCallLane = NodeCallLane.NORMAL
 ) -> Callable[[Callable[Concatenate[HeldOperation, P], R]], NodeCall[Concatenate[LeasedOperation, P], R]]:
     """Offer a function to the node that holds the lease of an operation of one of these kinds."""
 
@@ -284,13 +284,13 @@ def current_kind(leased: LeasedOperation) -> OperationKind:
     return OperationKind.RESIZE if leased.resizes and has_arrived else leased.kind
 
 
-@operation_call("operation.renew", *OperationKind, lane=Lane.HEARTBEAT)
+@operation_call("operation.renew", *OperationKind, lane=NodeCallLane.HEARTBEAT)
 def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
     if not operations.heartbeat(operation.db, operation.leased, seconds):
         raise OperationLeaseLost
 
 
-@operation_call("operation.progress", *OperationKind, lane=Lane.POLL)
+@operation_call("operation.progress", *OperationKind, lane=NodeCallLane.POLL)
 def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds, *, has_advanced: bool = False) -> None:
     """`has_advanced`: the remainder of its copy has reached a new low."""
     text = text[: operations.PROGRESS_CHARACTERS_MAX]
@@ -338,7 +338,7 @@ def cancel_reason(kind: OperationKind, step: str) -> str:
     return SCHEDULED_CANCELLED if is_scheduled else CANCELLED
 
 
-@node_call("operation.interruption", Lane.POLL)
+@node_call("operation.interruption", NodeCallLane.POLL)
 def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
     operation = operations.circumstances(scope.db, uuid)

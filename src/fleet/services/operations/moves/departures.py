@@ -5,7 +5,7 @@
 from typing import TYPE_CHECKING
 
 from fleet.model.lifecycle import OperationKind
-from fleet.services.base.calls import Id, Lane, NodeScope, node_call
+from fleet.services.base.calls import Id, NodeCallLane, NodeScope, node_call
 
 if TYPE_CHECKING:
     from fleet.ledger.records.queue.migration import Reservation
@@ -18,7 +18,7 @@ def open_copy(scope: NodeScope, uuid: Id) -> str | None:
     return None if reservation is None else reservation.holder
 
 
-@node_call("departures.report", Lane.SLOW)
+@node_call("departures.report", NodeCallLane.SLOW)
 def report(scope: NodeScope, uuid: Id, operation_id: Id) -> None:
     """The caller has found the domain gone, after `open_copy` had named this migration."""
     reservation = _sending(scope, uuid)

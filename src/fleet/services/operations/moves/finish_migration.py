@@ -5,7 +5,7 @@ from fleet.ledger.records.queue import migration
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import OperationView
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import event_of
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
@@ -26,7 +26,7 @@ def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by
     return current
 
 
-@operation_call("migrate.allowed_pause", OperationKind.MIGRATE, lane=Lane.POLL)
+@operation_call("migrate.allowed_pause", OperationKind.MIGRATE, lane=NodeCallLane.POLL)
 def allowed_pause(operation: HeldOperation) -> int | None:
     """Return seconds. None: the migration has no request to finish."""
     current = operations.get(operation.db, operation.leased.uuid)

@@ -65,8 +65,8 @@ from fleet.model.operation_params import MigrationParams, ResizeParams
 from fleet.model.present_virtual_hardware import features_of_guest
 from fleet.model.task import PARALLEL
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.calls import Lane
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.base.calls import NodeCallLane
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.creation import addresses
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine import stalls
@@ -105,7 +105,7 @@ class MigrationJob:
     bandwidth_mb: int = 0  # for COPY: MiB/s; 0: no limit
     throttle_seconds: int = THROTTLE_SECONDS_DEFAULT  # for COPY
     must_be_off: bool = False  # for COPY: it is carried without its hardware
-    equipment: Equipment | None = None  # on this node: to wake the guest for COPY, or for SETTLE if it is stopped
+    boot_spec: BootSpec | None = None  # on this node: to wake the guest for COPY, or for SETTLE if it is stopped
     is_urgent: bool = False  # a cancel, a delete or a forced stop waits for its end, so it must not wait for a storage
     may_leave_again: bool = (
         False  # for SETTLE: without its storage, the guest can restart elsewhere once it has arrived
@@ -167,7 +167,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         if job.running and reservation.shares_all and leased.unconfirmed_source_id is None:
             job = replace(job, may_leave_again=operation.ctx.configuration().auto_leave_broken_host)
         # A resize assigns the hardware together with the new size.
-        return job if job.running or leased.resizes else replace(job, equipment=equipment_of(operation, instance))
+        return job if job.running or leased.resizes else replace(job, boot_spec=boot_spec_of(operation, instance))
 
     if step is MigrationStep.COPY:
         params = MigrationParams.of(leased.params)
@@ -184,7 +184,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
             machine=machine_choice.for_migration(operation.ctx, instance, reservation.destination) or "",
             buffered_disks=tuple(params.buffered_disks or ()),
             must_be_off=instance.is_off and bool(hardware or leased.refits or instance.request.get("gpus")),
-            equipment=equipment_of(operation, instance) if instance.sleeping else None,
+            boot_spec=boot_spec_of(operation, instance) if instance.sleeping else None,
         )
         target = next((node for node in abilities.listing(db) if node.node_id == reservation.destination), None)
         if target is None:
@@ -248,7 +248,7 @@ def _missing_features(db: Database, instance: InstanceView, destination: str) ->
     return [name for name in features_of_guest(instance.guest) if name not in node.worker.get("features", ())]
 
 
-@operation_call("migrate.variables", OperationKind.MIGRATE, lane=Lane.SLOW)
+@operation_call("migrate.variables", OperationKind.MIGRATE, lane=NodeCallLane.SLOW)
 def variables(operation: HeldOperation) -> Variables | WorkResult:
     """Fetch the guest's UEFI variables from the source; `hypervisor/libvirt/boot/travelling_variables.py` says why."""
     reservation = _require_step(operation, MigrationStep.PREPARE)
@@ -280,7 +280,7 @@ def prepared(operation: HeldOperation, buffered_disks: list[Text]) -> WorkResult
     return operation.scope.call(abort, operation.leased, CANCELLED, cancelled=True)
 
 
-@operation_call("migrate.release_hold", OperationKind.MIGRATE, lane=Lane.SLOW)
+@operation_call("migrate.release_hold", OperationKind.MIGRATE, lane=NodeCallLane.SLOW)
 def release_hold(operation: HeldOperation) -> None:
     """The guest has left, and is paused. Unlike the next step, a question waits for no slot of the destination."""
     reservation = _require_step(operation, MigrationStep.COPY)
@@ -298,7 +298,7 @@ def sent(operation: HeldOperation) -> WorkResult:
     return operation.hand_over(reservation.destination, step=MigrationStep.SETTLE)
 
 
-@operation_call("migrate.source_restarted", OperationKind.MIGRATE, lane=Lane.SLOW)
+@operation_call("migrate.source_restarted", OperationKind.MIGRATE, lane=NodeCallLane.SLOW)
 def source_restarted(operation: HeldOperation, why: Text) -> WorkResult:
     """The source still defines the guest, but has lost its power, perhaps just after the guest had left."""
     reservation = _require_step(operation, MigrationStep.COPY)
@@ -311,7 +311,7 @@ def source_restarted(operation: HeldOperation, why: Text) -> WorkResult:
     return operation.scope.call(abort, operation.leased, why, cancelled=operation.interruption() is not None)
 
 
-@operation_call("migrate.console", OperationKind.MIGRATE, lane=Lane.SLOW)
+@operation_call("migrate.console", OperationKind.MIGRATE, lane=NodeCallLane.SLOW)
 def console(operation: HeldOperation) -> ConsoleLog:
     """Fetch the guest's log from the source, whose queue the destination cannot use."""
     reservation = _require_step(operation, MigrationStep.SETTLE)

@@ -35,7 +35,7 @@ from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.boot import boot_settings, cdrom_boot, second_copies, stale_target
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.boot.stale_target import Redefinition
 from fleet.services.operations.engine import stalls
 from fleet.services.operations.engine.guest_facts import facts_of
@@ -249,7 +249,7 @@ class PowerJob:
     sleeping: bool
     sizes: GuestSizes | None  # None: the guest has the size of its charge
     paused: bool = False
-    equipment: Equipment | None = None
+    boot_spec: BootSpec | None = None
     rescue_pool: str | None = None  # where a stop removes the disk of a rescue
     follows_host_boot: bool = False  # the guest may have gone to another node while its host was off
     redefinition: Redefinition | None = None
@@ -287,14 +287,14 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
         return held_back
     if may_boot and not instance.sleeping:
         instance = boot_settings.renew(operation, instance)
-    equipment = equipment_of(operation, instance) if may_boot or instance.sleeping else None
+    boot_spec = boot_spec_of(operation, instance) if may_boot or instance.sleeping else None
     follows_host_boot = operation.leased.is_after_failure and not operation.leased.is_restart
     return PowerJob(
         sleeping=instance.sleeping,
         sizes=sizes,
         paused=paused,
-        equipment=equipment,
-        follows_host_boot=follows_host_boot and not (equipment and equipment.problem),  # a problem ends it anyway
+        boot_spec=boot_spec,
+        follows_host_boot=follows_host_boot and not (boot_spec and boot_spec.problem),  # a problem ends it anyway
         rescue_pool=instance.pool if instance.rescue and kind is OperationKind.STOP else None,
         redefinition=stale_target.redefinition(operation, instance),
     )
@@ -316,7 +316,7 @@ def _hold_back(operation: HeldOperation, instance: InstanceView, *, may_boot: bo
         return None
     if not objection.is_final:
         return second_copies.wait(operation, objection.reason)
-    if leased.discards_memory:  # its worker must discard that memory, and its equipment then refuses the boot
+    if leased.discards_memory:  # its worker must discard that memory, and its boot spec then refuses the boot
         return None
     return operation.scope.call(failed, leased, objection.reason, still_asleep=instance.sleeping)
 

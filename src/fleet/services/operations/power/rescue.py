@@ -38,7 +38,7 @@ from fleet.services.base.features import has_feature
 from fleet.services.images import registry
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.boot import boot_settings
-from fleet.services.operations.boot.hardware import Equipment, equipment_of
+from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.engine.definition import Definition, definition_of
 from fleet.services.operations.engine.guest_facts import facts_of
 from fleet.services.operations.engine.held_operation import (
@@ -143,7 +143,7 @@ def _require_bootable(situation: Situation, image: Image) -> None:
 @dataclass(frozen=True, slots=True)
 class RescueJob:
     definition: Definition  # for `Hypervisor.rescue`
-    equipment: Equipment | None
+    boot_spec: BootSpec | None
 
 
 @operation_call("rescue.begin", OperationKind.RESCUE)
@@ -175,7 +175,7 @@ def begin(operation: HeldOperation) -> RescueJob | WorkResult:
         user_data="",
         host_name=f"rescue-{instance.name}",
     )
-    return RescueJob(definition, equipment_of(operation, instance))
+    return RescueJob(definition, boot_spec_of(operation, instance))
 
 
 def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption | None:

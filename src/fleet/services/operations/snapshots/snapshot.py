@@ -38,7 +38,7 @@ from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, Operati
 from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
 from fleet.model.operation_params import SnapshotParams
 from fleet.model.sizes import Size
-from fleet.services.base.calls import Lane
+from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import catalogue, chains, checks, guest_settings, history, limits
@@ -187,7 +187,7 @@ def being_taken(operation: HeldOperation) -> DiskSnapshot:
     return snapshot
 
 
-@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.STORE)
+@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=NodeCallLane.STORE)
 def begin(operation: HeldOperation) -> SnapshotJob | WorkResult:
     """The worker has removed what an earlier attempt left on the node."""
     operation.require_charge()
@@ -249,7 +249,7 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult:
     )
 
 
-@operation_call("snapshot.streamed", OperationKind.SNAPSHOT, lane=Lane.STORE)
+@operation_call("snapshot.streamed", OperationKind.SNAPSHOT, lane=NodeCallLane.STORE)
 def streamed(
     operation: HeldOperation, contents: Mapping[str, Content], increments: Sequence[str], *, frozen: bool
 ) -> WorkResult:
@@ -306,7 +306,7 @@ def _complete(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
     return WorkResult.DONE
 
 
-@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=Lane.STORE)
+@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=NodeCallLane.STORE)
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
     uuid = SnapshotParams.of(operation.leased.params).snapshot
     result = operation.end(*operation.ending(error))

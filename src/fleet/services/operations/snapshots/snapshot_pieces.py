@@ -13,7 +13,7 @@ from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, sums_par
 from fleet.model.errors import Conflict, Forbidden
 from fleet.model.lifecycle import OperationKind
 from fleet.model.units import GIB, MIB
-from fleet.services.base.calls import Lane, NodeScope
+from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.disk_snapshots import chains, checks, limits, verification
 from fleet.services.disk_snapshots.pieces import IncomingPart, ReadBack, Sent
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
@@ -53,7 +53,7 @@ def read_back(scope: NodeScope, upload: PartUpload, sent: Sent) -> Generator[Rea
         yield step
 
 
-@operation_call("snapshot.parent_sums", OperationKind.SNAPSHOT, lane=Lane.STORE)
+@operation_call("snapshot.parent_sums", OperationKind.SNAPSHOT, lane=NodeCallLane.STORE)
 def parent_sums(operation: HeldOperation, disk: str, offset: Annotated[int, Field(ge=0, lt=2**62)]) -> str:
     """Return the next bytes of the file in base64, and none at its end. Raise Conflict if it cannot be read."""
     snapshot = being_taken(operation)
@@ -66,7 +66,7 @@ def parent_sums(operation: HeldOperation, disk: str, offset: Annotated[int, Fiel
         return base64.b64encode(file.read(SUMS_PIECE_BYTES)).decode()
 
 
-@operation_call("snapshot.drop_parent", OperationKind.SNAPSHOT, lane=Lane.STORE)
+@operation_call("snapshot.drop_parent", OperationKind.SNAPSHOT, lane=NodeCallLane.STORE)
 def drop_parent(operation: HeldOperation, disk: str) -> None:
     """The parent's sums are damaged, so the node sends a full copy of this disk, as its second upload."""
     snapshot = being_taken(operation)

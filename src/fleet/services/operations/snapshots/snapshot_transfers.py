@@ -14,7 +14,7 @@ from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation_params import RestoreParams, RevivalParams
 from fleet.model.units import MIB
-from fleet.services.base.calls import Lane, NodeScope
+from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.disk_snapshots import reading, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.services.operations.engine.held_operation import HeldOperation, Lease, Text, operation_call
@@ -80,7 +80,7 @@ def read_range(scope: NodeScope, lease: Lease, *, disk_name: str, file_id: str, 
     return reading.read_range(scope.db, store, snapshot, disk_name=disk_name, file_id=file_id, span=span)
 
 
-@operation_call("snapshot.report_damage", *OperationKind, lane=Lane.STORE)
+@operation_call("snapshot.report_damage", *OperationKind, lane=NodeCallLane.STORE)
 def report_damage(operation: HeldOperation, disk_name: Text) -> None:
     """The node's word spoils no snapshot: it only has the files verified next."""
     verification.suspect(operation.db, _being_installed(operation, disk_name))
