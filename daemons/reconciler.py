@@ -18,7 +18,7 @@ from fleet.config.notify_file import read_notify_file
 from fleet.ledger.records.control_plane import pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import WakeUps
 from fleet.services.audit import lost_writes, survey

@@ -36,8 +36,8 @@ from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
 from fleet.measure.load_meter import LoadMeter
 from fleet.measure.network_problem import read_network_problem, read_offline_networks
 from fleet.measure.pools import PoolMeter
-from fleet.model.gpu_report import backend_problem
-from fleet.model.network import parse_networks
+from fleet.model.hardware.gpu_report import backend_problem
+from fleet.model.networks.network import parse_networks
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.storage.pools import Pools, lockless_pools

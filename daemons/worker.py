@@ -30,7 +30,7 @@ from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.operation import LEASE_SECONDS
+from fleet.model.operations.operation import LEASE_SECONDS
 from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch
 from fleet.ledger.networks import addresses, allocation, changes
-from fleet.model.cluster_network import ClusterNetwork
+from fleet.model.networks.cluster_network import ClusterNetwork
 from tests.benchmarks.create_comparison import TENANTS, in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from tests import provision
 from tests.support.guests.data_guest import SECONDS_MAX, changed_blocks, data_blocks, write_raw
 

@@ -14,9 +14,9 @@ from fleet.hypervisor.libvirt.host import read_host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.elements import remove
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.network import parse_networks
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.network import parse_networks
 from fleet.storage.home import GuestHome
 from fleet.storage.rbd import commands
 from fleet.storage.rbd.images import RbdImages

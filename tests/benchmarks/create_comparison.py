@@ -19,8 +19,8 @@ import psutil
 from fleet.client import Client
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.sample import SampleIn
-from fleet.model.storage_pools import PoolSample
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program

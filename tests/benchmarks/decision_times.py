@@ -12,11 +12,11 @@ from itertools import cycle, islice
 from pathlib import Path
 
 from fleet.loadtest.openb import read_nodes
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInstance
-from fleet.model.node import CapacityRow, NodeRecord
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInstance
+from fleet.model.nodes.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.resources import Amounts, Limits
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.pipeline import decide

@@ -8,9 +8,9 @@ from dataclasses import replace
 from itertools import cycle
 from statistics import median
 
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.supply import Supply
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.supply import Supply
 from fleet.placement.cluster_view import ClusterView
 from tests.benchmarks.decision_times import (
     DECISIONS,

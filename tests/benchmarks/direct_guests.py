@@ -21,9 +21,9 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.host import Host, read_host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.network import parse_networks
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.network import parse_networks
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.volume import Volume
 from tests.libvirt_node import NETWORKS

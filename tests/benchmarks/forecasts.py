@@ -6,8 +6,8 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.sample import SampleIn
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.fencing.recovery_forecast import Forecaster, pause_after
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.ledger_steps import fill_up

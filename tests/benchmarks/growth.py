@@ -9,7 +9,7 @@ from fleet.ledger.checks import retention
 from fleet.ledger.nodes import load_history
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history.usage import USAGE_SECONDS
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.services.runtime.reconciler import RETENTION_BACKLOG_SECONDS
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets

@@ -6,11 +6,11 @@ from dataclasses import replace
 from itertools import cycle
 from statistics import median
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.hardware import HardwareOffer
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.stock import Stock
-from fleet.model.supply import Supply
 from fleet.placement.cluster_view import ClusterView
 from tests.benchmarks.create_comparison import in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace

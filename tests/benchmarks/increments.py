@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from fleet.model.snapshot_chains import LINKS_MAX
+from fleet.model.snapshots.snapshot_chains import LINKS_MAX
 from fleet.services.disk_snapshots.store import MANIFEST, Manifest
 from fleet.trial.processes import Processes
 from tests.benchmarks import backup_tools

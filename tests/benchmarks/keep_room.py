@@ -6,8 +6,8 @@ import time
 from dataclasses import replace
 from itertools import cycle
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.node import NodeRecord
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.node import NodeRecord
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.fleet_columns import FleetColumns

@@ -1,7 +1,7 @@
 """`sf-api`, in which every chain of increments grows to the greatest length."""
 
 from daemons.api import main
-from fleet.model import snapshot_chains
+from fleet.model.snapshots import snapshot_chains
 
 snapshot_chains.LENGTHS = 1
 

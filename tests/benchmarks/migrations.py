@@ -14,8 +14,8 @@ from fleet.hypervisor.libvirt.host import newer_flag, read_host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.network import parse_networks
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.network import parse_networks
 from fleet.storage.directory.disk_files import all_disk_files
 from fleet.storage.home import GuestHome
 from fleet.storage.pools import volumes_in

@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import cycle, islice
 
 from fleet.ledger.apply import apply
-from fleet.model.resources import AMOUNT_MAX, DIMENSIONS
+from fleet.model.capacity.resources import AMOUNT_MAX, DIMENSIONS
 from tests.benchmarks.create_comparison import TENANTS, in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure

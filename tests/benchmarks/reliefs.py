@@ -14,7 +14,7 @@ from random import Random
 import numpy as np
 
 from fleet.measure.simulated_load import share_cpus
-from fleet.model import pressure
+from fleet.model.nodes import pressure
 from fleet.placement.moves import relief
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.guest.screen import open_screen
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.time_limit import in_thread
 from fleet.trial.embedded_hosts.packages import fetch
 from fleet.trial.embedded_hosts.requirements import CannotRunHosts

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from fleet.agent.attach import SESSIONS_OF_NAMESPACE_MAX
 from fleet.ledger.nodes import node_registry
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
 from fleet.release import RELEASE

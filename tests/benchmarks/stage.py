@@ -20,10 +20,10 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model import storage_pools
-from fleet.model.hardware import HardwareOffer
-from fleet.model.sample import SampleIn
-from fleet.model.storage_pools import PoolSample
+from fleet.model.hardware.hardware import HardwareOffer
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.storage import storage_pools
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.node_sample import METRICS
 from tests.servers import MariaDBServer

@@ -15,10 +15,10 @@ from fleet.client import Client
 from fleet.ledger.capacity import cluster
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.abilities import Abilities
-from fleet.model.features import Feature
-from fleet.model.storage_pools import PoolSample, resource_name
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.features import Feature
+from fleet.model.storage.storage_pools import PoolSample, resource_name
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.benchmarks.create_comparison import NAMESPACES, TENANTS, Measured, Variant, in_turns, start, variant_of
 from tests.benchmarks.creates import CLIENTS, Pace

@@ -12,7 +12,7 @@ from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import releases
 from fleet.ledger.records.control_plane import leases
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.release import RELEASE
 from fleet.services.operations.power.power import change_power

@@ -29,7 +29,7 @@ from fleet.ledger.nodes import abilities, outages
 from fleet.ledger.records import instances as instance_records
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.audit import backups

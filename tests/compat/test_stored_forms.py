@@ -10,10 +10,11 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
-from fleet.model import operation_params, task_params
-from fleet.model.disk_change import CHANGE_KINDS, DiskChange
-from fleet.model.maintenance import Options
-from fleet.model.stored_form import StoredForm
+from fleet.model.base.stored_form import StoredForm
+from fleet.model.operations import operation_params
+from fleet.model.storage.disk_change import CHANGE_KINDS, DiskChange
+from fleet.model.tasks import task_params
+from fleet.model.tasks.maintenance import Options
 from tests.compat import baseline_files, sql_script
 
 # The first release stored neither tasks nor parameters.

@@ -10,9 +10,9 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from fleet.model.config.machine_config import NodeKeys
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.machine_config import NodeKeys
-from fleet.model.pool_setting import PoolLocation, RbdLocation
+from fleet.model.storage.pool_setting import PoolLocation, RbdLocation
 from fleet.storage.pool import Pool
 from fleet.storage.pools import Pools, make_pool_of_fixed_size
 from fleet.storage.volume import Volume

@@ -9,8 +9,8 @@ import pytest
 from fleet.hypervisor.contract import DiskMoveSpec, Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.progress import never, no_progress
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver
 

@@ -12,11 +12,11 @@ import pytest
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
-from fleet.model.domain import DomainRecord, DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.guest_info import GuestInfo
-from fleet.model.hardware import Assignment
+from fleet.model.domains.domain import DomainRecord, DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.hardware.hardware import Assignment
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 
 SPEC = DomainSpec(uuid="8d1c7b1e-0000-4000-8000-000000000001", name="web", cpus=2, memory_mb=64, disk_gb=10)

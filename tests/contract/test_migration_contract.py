@@ -9,9 +9,9 @@ import pytest
 
 from fleet.hypervisor.contract import Hypervisor, MigrationSpec
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
-from fleet.model.domain import DomainState, MigrationEndpoint
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState, MigrationEndpoint
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
-from fleet.model.findings import Verdict
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB, MIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.nodes.findings import Verdict
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage import switch_signs
 from fleet.storage.home import VARIABLES
 from fleet.storage.markers import Markers, marker_key

@@ -13,13 +13,13 @@ from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import StoredFile
 from fleet.hypervisor.contract import DiskSource, Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import ImageFormat
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.image_file import read_facts
 from tests.hypervisor.libvirt_driver import load_binding, open_driver

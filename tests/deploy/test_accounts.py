@@ -26,7 +26,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_policies
 from fleet.measure.host_health import HostMeter
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.lifecycle import InstanceState
 from fleet.services.audit import adopt
 from fleet.services.conditions import catalogue

@@ -9,9 +9,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from fleet.model.config_value import ConfigError
-from fleet.model.fence_devices import parse_devices
-from fleet.model.fencing import Power
+from fleet.model.config.config_value import ConfigError
+from fleet.model.fencing.fence_devices import parse_devices
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing.fence_agent import AgentFailed, read_power
 from tests.provision import FENCE_AGENTS, required
 from tests.servers import HOST

@@ -13,8 +13,8 @@ import yaml
 
 from fleet.config.keys import KEYS
 from fleet.config.settings import load_settings
-from fleet.model.config_value import Scope
-from fleet.model.fence_devices import parse_devices
+from fleet.model.config.config_value import Scope
+from fleet.model.fencing.fence_devices import parse_devices
 from tests.deploy.rendering import RENDER, add_control_host, inventory, render
 from tests.deploy.roots import PLAYBOOKS, ansible_environment, playbook, tool
 from tests.support.scale.sizes import sized

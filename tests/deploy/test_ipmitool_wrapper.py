@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import Power
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing.fence_agent import read_power
 from tests.provision import FENCE_AGENTS, required
 from tests.support.hosts.fence_agents import PASSWORD

@@ -17,7 +17,7 @@ import yaml
 from fleet.api.app import application
 from fleet.api.problems import CODES
 from fleet.ledger.checks import reconcile_history
-from fleet.model.condition import TRAITS, ConditionKind
+from fleet.model.conditions.condition import TRAITS, ConditionKind
 from tests.provision import PROMETHEUS, PROMTOOL, required
 from tests.servers import HOST, Server, wait_until
 from tests.support.api.tls_api import ServedWithTls

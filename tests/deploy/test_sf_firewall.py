@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from fleet.hypervisor.libvirt.xml.filters import FILTERS, filter_xml, put_filter
-from fleet.model.interfaces import Interface
+from fleet.model.networks.interfaces import Interface
 from tests.deploy.roots import PLAYBOOKS
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.hypervisor.system_libvirt import system_libvirt

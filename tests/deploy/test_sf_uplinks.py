@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from fleet.measure.network_problem import read_network_problem
-from fleet.model.network import parse_networks
+from fleet.model.networks.network import parse_networks
 from fleet.sysfs.bridges import missing_uplink
 from tests.deploy.roots import PLAYBOOKS
 from tests.provision import IP, cannot_run, required

@@ -8,7 +8,7 @@ from typing import Any
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
-from fleet.model.task import MoveState, Task
+from fleet.model.tasks.task import MoveState, Task
 from fleet.services.tasks import leave_network, leave_storage, steps
 from tests.faults.cluster import DESTINATION, SOURCE
 from tests.faults.scenarios import Scenario

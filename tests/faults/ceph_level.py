@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final
 
 from fleet.config import load_settings
 from fleet.ledger.nodes import blocks, fencings
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.storage.pools import blocklist_of
 from tests.faults.cluster import DESTINATION, POOL, POOLS, SOURCE, Cluster
 from tests.faults.scenarios import AutoEvacuate, Outage

@@ -15,9 +15,9 @@ import psutil
 
 from fleet.ledger.nodes import abilities, samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.benchmarks.guests import BOOT_SECTOR

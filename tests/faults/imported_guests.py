@@ -5,8 +5,8 @@ from typing import ClassVar
 from uuid import uuid4
 
 from fleet.ledger import takeovers, updates
-from fleet.model.domain import Domain, DomainState, StopCause
-from fleet.model.node import Scheduling
+from fleet.model.domains.domain import Domain, DomainState, StopCause
+from fleet.model.nodes.node import Scheduling
 from fleet.storage.home import TPM_STATE
 from tests.faults.cluster import DESTINATION, SOURCE
 from tests.faults.invariants import await_agreement

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from fleet.ledger.capacity import charges
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.lifecycle import InstanceState, Origin
 from tests.faults.cluster import NODES, Cluster
 from tests.support.ledger.fleet_setup import rows

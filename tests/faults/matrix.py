@@ -14,8 +14,8 @@ from typing import Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.statements import Sql
-from fleet.model.domain import DomainState
-from fleet.model.node import Scheduling
+from fleet.model.domains.domain import DomainState
+from fleet.model.nodes.node import Scheduling
 from fleet.services.recovery import returned_instances
 from tests.faults.broken_host import LeaveNetwork, LeaveStorage
 from tests.faults.ceph_level import Block, LiftBlock

@@ -17,10 +17,10 @@ from fleet.ledger.records import images, operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.interfaces import interfaces_of
-from fleet.model.node import Scheduling
-from fleet.model.sizes import Size
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.instances.sizes import Size
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.nodes.node import Scheduling
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster

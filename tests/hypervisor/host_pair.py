@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
-from fleet.model.domain import DomainState, MigrationEndpoint
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain import DomainState, MigrationEndpoint
+from fleet.model.domains.domain_spec import DomainSpec
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.single_guest import ADDRESS

@@ -16,11 +16,11 @@ from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.model.config.machine_config import NodeKeys
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.machine_config import NodeKeys
-from fleet.model.network import parse_networks
-from fleet.model.pool_setting import Location, PoolLocation
+from fleet.model.networks.network import parse_networks
+from fleet.model.storage.pool_setting import Location, PoolLocation
 from fleet.storage.directory.folders import PoolMarker
 from fleet.storage.pools import Pools
 from tests.hypervisor.conftest import TinyImage

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
 
 BOOT_SECONDS_MAX = 120
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"

@@ -14,7 +14,7 @@ from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.xml.disks import alias_of
 from fleet.model.disks import ROOT
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.progress import never
+from fleet.model.operations.progress import never
 from fleet.storage.incoming import IncomingFile
 from tests.hypervisor.image_files import digest
 from tests.support.storage.stored_disks import stored_file

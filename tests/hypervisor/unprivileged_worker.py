@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy.ma  # noqa: F401 - it is imported late, when this process may no longer read a private checkout
 
 from fleet.model.disks import ROOT
-from fleet.model.progress import never, no_progress
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.directory.disk_files import OWN_DISK
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID

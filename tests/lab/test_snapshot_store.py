@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.services.disk_snapshots import verifier
 from tests.lab.guests import Guest, created, deleted_afterwards
 from tests.lab.lab import wait_for

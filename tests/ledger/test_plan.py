@@ -14,7 +14,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.admission import Admitted, Refused
+from fleet.model.capacity.admission import Admitted, Refused
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.services.operations.deletion.delete import delete_instance

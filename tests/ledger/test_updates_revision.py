@@ -7,7 +7,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.domain import DomainRecord
+from fleet.model.domains.domain import DomainRecord
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 from tests.support.services import placement_setup

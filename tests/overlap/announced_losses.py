@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import ROOT
-from fleet.model.task import Task
+from fleet.model.tasks.task import Task
 from tests.overlap.disks import installed
 from tests.overlap.hosts import Host
 from tests.overlap.written_data import STORE, File

@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass
 
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, IS_SPOILED
 from fleet.model.disks import ROOT
-from fleet.model.operation import RESTORE_IN_DOUBT
-from fleet.model.task import Move, Task
+from fleet.model.operations.operation import RESTORE_IN_DOUBT
+from fleet.model.tasks.task import Move, Task
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.tasks.evacuation_verdicts import UNKNOWN_DESCENT
 from tests.overlap.disks import History, descends, installed, read_file

@@ -24,10 +24,10 @@ from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import StoreOnThisHost, transfer_errors
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, refused
 from fleet.model.errors import ApiUnavailable, FleetError
-from fleet.model.sample import STORAGE_OFFLINE
-from fleet.model.storage_pools import PoolSample
+from fleet.model.nodes.sample import STORAGE_OFFLINE
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.base.calls import NodeScope
 from tests.overlap.hosts import Host
 from tests.overlap.pools import BULK

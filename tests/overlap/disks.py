@@ -22,7 +22,7 @@ from pathlib import Path
 import zstandard
 
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.storage.formats.qcow2 import QCOW2_HEADER, Qcow2Header
 
 History = tuple[str, ...]

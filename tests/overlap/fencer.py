@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.leases import LeaseLost
-from fleet.model.domain import DomainState
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import Power
+from fleet.model.domains.domain import DomainState
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing import fence_agent, fence_levels
 from fleet.services.fencing.fence import Fencer
 from tests.overlap.violation import Violation

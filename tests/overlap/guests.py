@@ -3,10 +3,10 @@
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.hardware import NO_HARDWARE, Assignment
-from fleet.model.rescue import Rescue
+from fleet.model.domains.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
+from fleet.model.power.rescue import Rescue
 
 
 class Shape(NamedTuple):

@@ -1,7 +1,7 @@
 """The cores, pages and devices of a simulated host, and the check that no two guests use the same."""
 
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
 from tests.overlap.violation import Violation
 
 DEVICE = "nvme"

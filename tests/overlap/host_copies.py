@@ -5,10 +5,10 @@ from dataclasses import replace
 
 from fleet.hypervisor.contract import DiskCopyOut
 from fleet.hypervisor.simulated.disks import SimulatedDisk
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.incoming_disk import IncomingDisk
 from tests.overlap.disks import Disk, first_block, history_in
 from tests.overlap.host_disks import HostDisks

@@ -5,12 +5,12 @@ from dataclasses import replace
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, spare_in_use
 from fleet.model import disks as listed
-from fleet.model.disk_move import SwitchSigns, stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled, refused
-from fleet.model.leftovers import PoolPage
-from fleet.model.progress import never
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled, refused
+from fleet.model.operations.progress import never
+from fleet.model.storage.disk_move import SwitchSigns, stale_suffix
+from fleet.model.storage.leftovers import PoolPage
 from fleet.storage.markers import marker_key
 from tests.overlap.disks import Disk
 

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from fleet.model.driver_errors import unfit_request
-from fleet.model.tpm import MISSING_TPM
+from fleet.model.domains.driver_errors import unfit_request
+from fleet.model.domains.tpm import MISSING_TPM
 from tests.overlap.host_disks import HostDisks
 from tests.overlap.violation import Violation
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import MigrationSpec
-from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.driver_errors import Fault, HypervisorError, refused
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
 from tests.overlap import hardware
 from tests.overlap.guests import Guest
 from tests.overlap.host_disks import HostDisks

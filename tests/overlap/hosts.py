@@ -10,24 +10,24 @@ from pathlib import Path
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import DEFAULT_GRACE
-from fleet.model.abilities import Abilities
-from fleet.model.console_log import ConsolePart
-from fleet.model.disk_move import stale_suffix
+from fleet.model.console.console_log import ConsolePart
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import DomainState, GuestTraits, MigrationEndpoint, PauseReason, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
-from fleet.model.hardware import HardwareOffer
-from fleet.model.idleness import Activity
+from fleet.model.domains.domain import DomainState, GuestTraits, MigrationEndpoint, PauseReason, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.tpm import TpmTrouble
+from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.image import ImageFormat
-from fleet.model.interfaces import interfaces_of
-from fleet.model.progress import never
-from fleet.model.rescue import Rescue
+from fleet.model.instances.sizes import GuestSizes, Size
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.features import Feature
+from fleet.model.operations.progress import never
+from fleet.model.power.idleness import Activity
+from fleet.model.power.rescue import Rescue
 from fleet.model.shutdown import CutCause
-from fleet.model.sizes import GuestSizes, Size
-from fleet.model.tpm import TpmTrouble
+from fleet.model.storage.disk_move import stale_suffix
 from fleet.model.virtual_hardware import with_cdrom, without_empty_end
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History

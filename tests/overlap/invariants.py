@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from fleet.ledger.checks.verify import OverLimit, verify
-from fleet.model.domain import DomainState
-from fleet.model.identity import first_uuid
+from fleet.model.domains.domain import DomainState
+from fleet.model.instances.identity import first_uuid
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import hardware, promises

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from unittest.mock import patch
 
-from fleet.model.leftovers import Leftover
+from fleet.model.storage.leftovers import Leftover
 from fleet.services.leftovers import catalogue
 from tests.overlap.violation import Violation
 from tests.overlap.world import World

@@ -6,8 +6,8 @@ The oracle knows the groups because it has made them, and reads neither the ledg
 from dataclasses import dataclass
 from functools import partial
 
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import refused
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import create_instance

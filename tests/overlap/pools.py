@@ -4,10 +4,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import count
 
-from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import refused
-from fleet.model.leftovers import Footprint, PoolEntry
+from fleet.model.domains.driver_errors import refused
+from fleet.model.storage.disk_move import stale_suffix
+from fleet.model.storage.leftovers import Footprint, PoolEntry
 from tests.overlap.disks import Disk
 
 BULK = "bulk"

@@ -8,16 +8,16 @@ from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.records import images, instances
 from fleet.ledger.records.history import decisions
+from fleet.model.capacity.supply import totals_of
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict, FleetError
-from fleet.model.hardware import Assignment
-from fleet.model.interfaces import interfaces_of
+from fleet.model.hardware.hardware import Assignment
+from fleet.model.instances.sizes import GuestSizes
 from fleet.model.lifecycle import POWERED, InstanceState
-from fleet.model.operation import FORCED
-from fleet.model.sizes import GuestSizes
-from fleet.model.supply import totals_of
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.operations.operation import FORCED
 from fleet.placement.formats.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore

@@ -7,8 +7,8 @@ import json
 from collections import defaultdict
 from collections.abc import Mapping
 
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
 from tests.overlap.disks import was_grown_by_hand
 from tests.overlap.hosts import Host
 from tests.overlap.ledger import Row

@@ -13,11 +13,11 @@ from fleet.ledger.checks import troubles
 from fleet.ledger.nodes import blocks, fencings, outages
 from fleet.ledger.records.control_plane import cluster_config, reconcilers
 from fleet.ledger.records.task_state import tasks
-from fleet.model import broken_host
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.node import Scheduling
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.nodes.node import Scheduling
 from fleet.model.request import parse_placement_request
+from fleet.model.tasks import broken_host
 from fleet.placement.pipeline import decide
 from fleet.services.conditions import of_guests
 from fleet.services.inventory import guest_lacks

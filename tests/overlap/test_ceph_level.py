@@ -7,8 +7,8 @@ from fleet.agent.questions import answer_question
 from fleet.agent.unblocking import Unblocker
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.domain import DomainState
-from fleet.model.fence_devices import CEPH, FenceDevice
+from fleet.model.domains.domain import DomainState
+from fleet.model.fencing.fence_devices import CEPH, FenceDevice
 from fleet.services.fencing.fence import Fencer
 from fleet.services.recovery import blocker
 from tests.overlap import choices

@@ -8,7 +8,7 @@ import pytest
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import instances
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.hardware import Assignment, DeviceGroup, PciDevice, locked_mb_of
+from fleet.model.hardware.hardware import Assignment, DeviceGroup, PciDevice, locked_mb_of
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.explaining.explain import explain_again

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.model.task import MoveState
+from fleet.model.tasks.task import MoveState
 from fleet.services.tasks import maintenance, steps
 from fleet.services.tasks.maintenance_siblings import StopCheck
 from tests.overlap.ledger import TENANTS

@@ -5,7 +5,7 @@ import pytest
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.request import InstanceRequest
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.operations.creation.create import create_instance

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest

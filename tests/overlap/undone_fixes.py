@@ -8,8 +8,8 @@ from fleet.ledger.nodes import returning
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.lifecycle import OperationKind
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations.creation import fork
 from fleet.services.operations.engine import awaited_copies, storage_waits

@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 
 from fleet.model.request import Placement, PlacementRequest, Reason, parse_placement_request
-from fleet.model.rules import RULES_MAX
+from fleet.model.scheduling.rules import RULES_MAX
 from tests.documents import a_document, a_node
 from tests.support.scale.sizes import sized
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
 from fleet.services.operations.creation.new_instance import prepare

@@ -7,10 +7,10 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fleet.model.capacity import charged, node_limits
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import choose
+from fleet.model.capacity.capacity import charged, node_limits
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import choose
+from fleet.model.nodes.figures import measured_of
 from fleet.model.request import PlacementRequest
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import limit

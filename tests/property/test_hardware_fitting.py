@@ -6,12 +6,12 @@ from collections import Counter
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
-from fleet.model.node import NodeRecord
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
+from fleet.model.nodes.node import NodeRecord
 from fleet.model.request import PlacementRequest
-from fleet.model.stock import Stock
-from fleet.model.supply import Supply
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from tests.support.scale.sizes import sized

@@ -32,8 +32,8 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused, Stage
+from fleet.model.capacity.resources import Amounts
 from tests.property.clock import Clock
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger import fleet_setup

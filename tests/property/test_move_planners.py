@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.loads import Balance

@@ -8,9 +8,9 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fleet.model.affinity import AffinitySpec, TagMatch
 from fleet.model.request import PlacementRequest
-from fleet.model.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
+from fleet.model.scheduling.affinity import AffinitySpec, TagMatch
+from fleet.model.scheduling.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.document import read_instance

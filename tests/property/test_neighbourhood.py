@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.neighbour_rules import Break, NeighbourRules
+from fleet.model.scheduling.neighbour_rules import Break, NeighbourRules
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood

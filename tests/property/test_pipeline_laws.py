@@ -7,11 +7,11 @@ import numpy as np
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.decision import Decision
-from fleet.model.node import CapacityRow, NodeRecord
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import Amounts, Limits
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.formats.document import inventory_of

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from fleet.model.gpu_inventory import choose
+from fleet.model.hardware.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.shape_count import DIMENSIONS, count_shape

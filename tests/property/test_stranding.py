@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import GpuInventory
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import GpuInventory
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts

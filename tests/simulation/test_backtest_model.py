@@ -6,11 +6,11 @@ from decimal import Decimal
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
-from fleet.model.node import NodeRecord
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory, MigInstance
+from fleet.model.nodes.node import NodeRecord
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.simulation.backtest.history import History, PastRequest, as_modelled, join_attempts, lend_lifetimes
 from fleet.simulation.backtest.measurements import DAEMON_METRIC, fit

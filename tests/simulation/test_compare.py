@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory
-from fleet.model.resources import Amounts, Limits
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory
 from fleet.simulation.compare import compare, student_t
 from fleet.simulation.figures import FreeCapacity, compaction
 from fleet.simulation.run import RunResult

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.simulation.run import HostModel
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 from tests.simulation.worlds import SMALL, a_world, at_once, machines, simulate

@@ -6,7 +6,7 @@ from decimal import Decimal
 from itertools import takewhile
 from typing import Any
 
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.simulation.run import RunResult, Simulation
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, Mix, NodeSpec, Scenario, fill, poisson_arrivals
 

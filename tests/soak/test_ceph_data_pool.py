@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.client import ApiError
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.trial.embedded_ceph.cluster import POOL
 from tests.libvirt_node import libvirt_node
 from tests.support.storage.ceph import running_ceph

@@ -16,7 +16,7 @@ import yaml
 from fleet.ledger.db.database_servers import ANSWER_TIMEOUT_SECONDS
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import CONSUMER_SECONDS, connect
 from fleet.queue.questions import Questions

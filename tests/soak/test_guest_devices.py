@@ -12,15 +12,15 @@ from fleet.hypervisor.contract import DiskMoveSpec, Grace, MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import shutdown
 from fleet.hypervisor.libvirt.guest.freeze import has_connected_agent
-from fleet.model.board import BOARD_VERSION
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.board import BOARD_VERSION
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.network import NETWORKS_MAX
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
-from fleet.model.units import GIB
+from fleet.model.instances.sizes import Size
+from fleet.model.networks.network import NETWORKS_MAX
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.conftest import TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node

@@ -29,7 +29,7 @@ import pytest
 from fleet.client import Client
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.checks.verify import Verification, verify
-from fleet.model.operation import LEASE_SECONDS
+from fleet.model.operations.operation import LEASE_SECONDS
 from tests.soak import thrifty_nodes
 from tests.soak.site_watch import Phase, SiteWatch, latencies, log_lines, problems
 from tests.soak.tenant_load import SMALL_GUEST, FloodResult, SteadyTenant, flood

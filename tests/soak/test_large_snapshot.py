@@ -10,7 +10,7 @@ import tempfile
 
 import pytest
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from tests.libvirt_node import libvirt_node
 from tests.provision import cannot_run
 from tests.support.guests.data_guest import (

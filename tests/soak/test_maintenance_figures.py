@@ -21,7 +21,7 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.task_state import tasks
 from fleet.model.lifecycle import OperationState
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.tasks import maintenance, maintenance_wave, runner
 from tests.support.databases.ledgers import maria, mariadb_ledger, mariadb_ledger_url
 from tests.support.ledger import fleet_setup
@@ -139,7 +139,7 @@ def test_a_tenth_at_once_needs_few_waves_and_moves(
 ) -> None:
     monkeypatch.setattr(maintenance_wave, "domains_if_answering", lambda _ctx, _node_id: [])
     # These nodes lease no operation, and act only between two rounds. That must not look like a dead worker.
-    monkeypatch.setattr("fleet.model.task.PICK_UP_SECONDS", 3600)
+    monkeypatch.setattr("fleet.model.tasks.task.PICK_UP_SECONDS", 3600)
     fleet = SimulatedFleet(maria, node_count)
     fleet.fill()
     ctx = fleet.ctx

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from fleet.model.notification import LASTING_SECONDS
+from fleet.model.conditions.notification import LASTING_SECONDS
 from tests.deploy.site import inside, wait_until
 from tests.deploy.site_power import Power
 from tests.soak import checklist_site

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet.loadtest.openb import read_nodes, read_tasks
-from fleet.model.gpu_inventory import GpuInventory
+from fleet.model.hardware.gpu_inventory import GpuInventory
 from fleet.placement.columns import LocalCharge
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide_on

@@ -18,8 +18,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.units import GIB, MIB
 from fleet.trial.control_plane import command_path
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
 from tests.servers import wait_until

@@ -9,7 +9,7 @@ import sys
 from fleet.agent import reporter, sampler
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.model.guest_info import GuestInfo
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.queue import questions, quiet_inbox, worker
 from tests.support.scale import imitated_nodes
 

@@ -1,4 +1,4 @@
-"""Only their types index the `params` and `details` of operations, tasks and moves (`model/stored_form.py`)."""
+"""Only their types index the `params` and `details` of operations, tasks and moves (`model/base/stored_form.py`)."""
 
 import ast
 import re
@@ -70,7 +70,7 @@ def test_only_their_types_index_params_and_details() -> None:
         path for path in python_files() if path.is_relative_to(Path("src")) and not OTHER_FILES.search(str(path))
     ]
     refuse(
-        f"{path}:{number}: use a type of model/operation_params.py or model/task_params.py"
+        f"{path}:{number}: use a type of model/operations/operation_params.py or model/tasks/task_params.py"
         for path in sources
         if any(name in text_of(path) for name in DOCUMENTS)
         for number in lines_with_keys(text_of(path))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.placement.walk import BACKOFF_SECONDS
 from fleet.services.base.context import Context
 from tests.support.databases.row_locks import open_transaction

@@ -9,7 +9,7 @@ import pytest
 
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import parse_placement_request
-from fleet.model.rules import AllOf, Operator, Resource, Rule, parse_rules
+from fleet.model.scheduling.rules import AllOf, Operator, Resource, Rule, parse_rules
 
 pytestmark = pytest.mark.vectors
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fleet.model.gpu_inventory import GpuRequest, choose
+from fleet.model.hardware.gpu_inventory import GpuRequest, choose
 from fleet.placement.formats.document import inventory_of
 from tests.unit.placement.decisions import decision_on, reason_on
 from tests.unit.placement.hosts import a_host

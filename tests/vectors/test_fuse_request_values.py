@@ -8,17 +8,17 @@ from typing import Any, Final
 import pytest
 
 from fleet.cli.request_file import size_mib
-from fleet.model.arch import effective_arch, parse_arch
+from fleet.model.base.arch import effective_arch, parse_arch
 from fleet.model.errors import InvalidRequest
-from fleet.model.gpu import (
+from fleet.model.hardware.gpu import (
     device_kind_matches,
     mig_kind_matches,
     parse_profile,
     scalar_kind_matches,
     supports_mig,
 )
-from fleet.model.labels import is_label, parse_labels
 from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.model.scheduling.labels import is_label, parse_labels
 
 pytestmark = pytest.mark.vectors
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import fleet
-from fleet.model import capacity
+from fleet.model.capacity import capacity
 from tests.unit.placement.decisions import decision_on
 from tests.unit.placement.hosts import a_host
 

@@ -19,7 +19,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support.api.api_client import client_for
 from tests.support.databases import time_travel

@@ -17,9 +17,9 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.observed_domains import record as record_sighting
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Growth, Plan
-from fleet.model import capacity
-from fleet.model.admission import Admitted, Refused, Stage
-from fleet.model.resources import Amounts, DimensionFigure
+from fleet.model.capacity import capacity
+from fleet.model.capacity.admission import Admitted, Refused, Stage
+from fleet.model.capacity.resources import Amounts, DimensionFigure
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import PLAIN, ask

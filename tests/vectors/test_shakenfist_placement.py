@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fleet.model import capacity
+from fleet.model.capacity import capacity
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
 from tests.documents import a_node

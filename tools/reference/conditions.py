@@ -1,6 +1,6 @@
 """Generates docs/reference/conditions.md."""
 
-from fleet.model.condition import CASES_MAX, MORE, TRAITS, ConditionKind
+from fleet.model.conditions.condition import CASES_MAX, MORE, TRAITS, ConditionKind
 
 COMMAND = "python -m tools.reference.conditions > docs/reference/conditions.md"
 GENERAL_ALERT = "FleetCondition"

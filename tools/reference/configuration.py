@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 
 from fleet.config.keys import KEYS
-from fleet.model.config_groups import CLUSTER_GROUPS
-from fleet.model.config_value import ConfigKey, Scope
+from fleet.model.config.config_groups import CLUSTER_GROUPS
+from fleet.model.config.config_value import ConfigKey, Scope
 
 COMMAND = "python -m tools.reference.configuration > docs/reference/configuration.md"
 INTRODUCTION = f"""# Configuration

@@ -13,8 +13,8 @@ from fleet.agent.screen import ScreenPump
 from fleet.agent.screenshot import PictureSender
 from fleet.agent.serial_line import SerialLine
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import Fault, HypervisorError, refused
+from fleet.model.console.display import NoScreen
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.queue.pace import ScreenRates
 from fleet.queue.questions import ANSWERING_MAX, Message

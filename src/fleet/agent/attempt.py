@@ -14,16 +14,16 @@ from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.facts import Machine
-from fleet.model.copy_deadline import LowWaterMark
-from fleet.model.domain import Domain
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import ApiUnavailable, FleetError, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Image
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LEASE_SECONDS, LeasedOperation, WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.copy_deadline import LowWaterMark
+from fleet.model.operations.operation import LEASE_SECONDS, LeasedOperation, WorkResult
+from fleet.model.operations.progress import ProgressReport
 from fleet.services.base.calls import ControlPlane, NodeCall, NodeScope, P, R
 from fleet.services.operations.engine import held_operation
 from fleet.services.operations.engine.held_operation import current_kind, settle_points

@@ -16,7 +16,7 @@ from typing import Final
 
 from fleet.agent.unblocking import is_writer
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.telemetry import get_logger, logged_errors
 
 POLL_SECONDS: Final = 10.0

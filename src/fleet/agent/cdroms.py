@@ -9,8 +9,8 @@
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.image import Image
 from fleet.services.operations.boot import missing_cdroms
 

@@ -2,10 +2,10 @@
 
 from fleet.agent import cdroms, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.operation import CHANGING_STEP, WorkResult
-from fleet.model.operation_params import CdromParams
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.operation import CHANGING_STEP, WorkResult
+from fleet.model.operations.operation_params import CdromParams
 from fleet.services.operations.changes import change_cdrom
 
 

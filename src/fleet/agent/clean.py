@@ -6,11 +6,11 @@ from typing import Final
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import HypervisorError, StorageOffline
-from fleet.model.leftovers import AsideReason
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import MigrationStep, WorkResult
-from fleet.model.operation_params import CleanParams, Displacement
+from fleet.model.operations.operation import MigrationStep, WorkResult
+from fleet.model.operations.operation_params import CleanParams, Displacement
+from fleet.model.storage.leftovers import AsideReason
 from fleet.services.operations.deletion import clean
 
 MOVE_POLL_SECONDS: Final = 0.05

@@ -11,10 +11,10 @@ from dataclasses import replace
 from fleet.agent import cdroms, restore, safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.operation import CREATING_STEP, WorkResult
+from fleet.model.operations.operation import CREATING_STEP, WorkResult
 from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.creation import create
 from fleet.services.operations.creation.preflight import must_stay

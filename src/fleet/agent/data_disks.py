@@ -4,12 +4,12 @@ from contextlib import suppress
 
 from fleet.agent import resize, safeguard, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.disk_change import DiskChange
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, refused
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import CHANGING_STEP, WorkResult
-from fleet.model.progress import ProgressReport, never
+from fleet.model.operations.operation import CHANGING_STEP, WorkResult
+from fleet.model.operations.progress import ProgressReport, never
+from fleet.model.storage.disk_change import DiskChange
 from fleet.services.operations.disks import data_disks
 from fleet.services.operations.disks.data_disks import DiskJob
 

@@ -2,8 +2,8 @@
 
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.driver_errors import HypervisorError, StorageOffline
-from fleet.model.operation import WorkResult
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.deletion import delete
 from fleet.telemetry import get_logger, logged_errors
 

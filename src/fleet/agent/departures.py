@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from fleet.agent.domain_watch import DomainWatch
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain
+from fleet.model.domains.domain import Domain
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.moves import departures
 from fleet.telemetry import get_logger, logged_errors

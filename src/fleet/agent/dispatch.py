@@ -11,10 +11,10 @@ from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.preflight import measure_room
 from fleet.agent.safeguard import WorkStopped
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.errors import OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine.begin import lease_and_begin
 from fleet.services.operations.engine.held_operation import current_kind
 from fleet.services.operations.engine.storage_waits import wait_for_storage

@@ -10,8 +10,8 @@ from typing import Final
 from fleet.agent import repair_disks, update
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import ROOT
-from fleet.model.domain import ComparedNode, Domain
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.domain import ComparedNode, Domain
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.services.audit import found_disks
 from fleet.services.audit.domain_comparison import compare_domains, compared_nodes, confirm_differences
 from fleet.services.audit.domain_differences import DifferenceKind

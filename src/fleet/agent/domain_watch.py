@@ -7,8 +7,8 @@ from threading import Event
 from typing import ClassVar
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

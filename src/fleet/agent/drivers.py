@@ -12,8 +12,8 @@ from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.simulated.driver import MAX_VCPUS, simulated_hypervisor
 from fleet.measure import SimulatedNode
 from fleet.measure.facts import Reservations
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.network import parse_networks
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.networks.network import parse_networks
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger, logged_errors

@@ -5,9 +5,9 @@ from functools import partial
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Grace, Hypervisor
-from fleet.model.driver_errors import HypervisorError, StorageOffline
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
 from fleet.model.guest import Guest
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.power import end_rescue
 

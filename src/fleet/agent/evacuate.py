@@ -13,12 +13,12 @@ from dataclasses import replace
 from fleet.agent import cdroms, clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import Disk
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
-from fleet.model.leftovers import AsideReason
-from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
-from fleet.model.operation_params import EvacuationParams
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.operations.operation import CREATING_STEP, EvacuationMethod, WorkResult
+from fleet.model.operations.operation_params import EvacuationParams
+from fleet.model.storage.leftovers import AsideReason
 from fleet.services.operations.engine import disk_waits, held_operation
 from fleet.services.operations.moves import evacuate
 from fleet.services.operations.moves.evacuate import EvacuationJob

@@ -3,9 +3,9 @@
 from fleet.agent import cdroms, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.operation import WorkResult
-from fleet.model.operation_params import ForkParams
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.operation_params import ForkParams
 from fleet.services.operations.creation import fork
 
 

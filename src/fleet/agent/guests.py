@@ -14,8 +14,8 @@ from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.oom_kills import OomKills
 from fleet.model.disks import with_root
-from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane

@@ -7,8 +7,8 @@ from typing import Final
 from fleet.agent import cdroms, tpm, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.libvirt.hardware import passthrough
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.progress import ProgressReport
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.operations.progress import ProgressReport
 from fleet.services.operations.boot import boot_settings, hardware
 from fleet.services.operations.boot.hardware import BootSpec
 from fleet.telemetry import get_logger, logged_errors

@@ -9,9 +9,9 @@ from fleet.measure.hardware.judge import judge
 from fleet.measure.hardware.meter import ThisHardware, entries_or_problems
 from fleet.measure.hardware.pages import stranded_pages
 from fleet.measure.hardware.suggestion import inventory_lines
-from fleet.model.cpu_list import cpu_list_text
-from fleet.model.domain import Domain
-from fleet.model.findings import OFFER, Finding, Verdict
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.cpu_list import cpu_list_text
+from fleet.model.nodes.findings import OFFER, Finding, Verdict
 from fleet.sysfs import ROOT
 from fleet.sysfs.topology import reserved_mb
 

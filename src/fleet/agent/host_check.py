@@ -21,11 +21,11 @@ from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.network.bridges import same_bridge
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import MachineGpus, this_driver
-from fleet.model.domain import Domain
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.findings import Finding, Verdict
-from fleet.model.gpu_report import HELD_BY
-from fleet.model.network import parse_networks
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.hardware.gpu_report import HELD_BY
+from fleet.model.networks.network import parse_networks
+from fleet.model.nodes.findings import Finding, Verdict
 from fleet.storage.pools import Pools
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import Keyboard
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.keyboard import KeyPress
+from fleet.model.console.keyboard import KeyPress
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.queue.console import HEARTBEAT_SECONDS, ConsoleChannel, Ending
 from fleet.time_limit import in_thread
 

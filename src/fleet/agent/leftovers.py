@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.queue.questions import Message
 
 

@@ -11,12 +11,12 @@ from contextlib import suppress
 from fleet.agent import cdroms, hardware, resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import MigrationSpec
-from fleet.model.console_log import ConsolePart
-from fleet.model.cpu_features import lacking, missing_features
-from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.domains.cpu_features import lacking, missing_features
+from fleet.model.domains.domain import DomainState, MigrationEndpoint, StopCause
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, refused
 from fleet.model.errors import FleetError
-from fleet.model.operation import MigrationStep, WorkResult
+from fleet.model.operations.operation import MigrationStep, WorkResult
 from fleet.services.operations.moves import finish_migration, migrate
 from fleet.services.operations.moves.hardware_moves import STARTED
 from fleet.services.operations.moves.migrate import MigrationJob

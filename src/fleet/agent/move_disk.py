@@ -6,11 +6,11 @@ from typing import Final
 from fleet.agent import safeguard, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import DiskMoveSpec
-from fleet.model.disk_move import DiskMove, MovePhase
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
-from fleet.model.leftovers import AsideReason
-from fleet.model.operation import WorkResult
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.disk_move import DiskMove, MovePhase
+from fleet.model.storage.leftovers import AsideReason
 from fleet.services.operations.disks import move_disk
 from fleet.services.operations.disks.move_disk import DiskMoveJob
 from fleet.telemetry import get_logger

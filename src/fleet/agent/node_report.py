@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from fleet.model.abilities import Abilities
 from fleet.model.guest import Guest
+from fleet.model.nodes.abilities import Abilities
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.node import node_report
 from fleet.services.operations.node.node_report import ReportAnswer

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from fleet.agent.domain_watch import DomainWatch
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

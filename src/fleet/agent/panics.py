@@ -13,7 +13,7 @@ While the worker is down, `sf-resources` lets it continue (`panic_watch.py`).
 """
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain, StopCause
+from fleet.model.domains.domain import Domain, StopCause
 from fleet.model.guest import Guest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane

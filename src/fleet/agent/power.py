@@ -7,12 +7,12 @@ from typing import Final
 from fleet.agent import end_rescue, hardware, resize, safeguard, sleep, stale_target
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Grace
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.operation_params import PowerParams
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.operation_params import PowerParams
+from fleet.model.operations.progress import ProgressReport
 from fleet.model.shutdown import CutCause
 from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.engine import disk_waits

@@ -20,11 +20,11 @@ from fleet.hypervisor.images.cache import missing_bytes
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.measure.facts import Machine
 from fleet.measure.memory import memory_fields
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError, StorageOffline
-from fleet.model.network import parse_networks
-from fleet.model.units import GIB
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
+from fleet.model.networks.network import parse_networks
 from fleet.services.operations.creation.create import CreateJob
 from fleet.services.operations.creation.preflight import (
     Networks,

@@ -13,9 +13,9 @@ from fleet.agent.domain_reports import measured_domains
 from fleet.agent.unblocking import Unblocker
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
+from fleet.model.config.machine_config import MACHINE_KEYS
 from fleet.model.disks import disks_from_json
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
-from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.queue.console import SessionKind
 from fleet.queue.questions import ANSWER_SECONDS, Message
 from fleet.services.operations.node.node_queries import LIMIT_MAX

@@ -2,10 +2,10 @@
 
 from fleet.agent import resize, safeguard, sleep
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.domain import Domain, DomainState
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.guest import Guest
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.disks import move_disk, repair_disks
 

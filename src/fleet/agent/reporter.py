@@ -28,7 +28,7 @@ from fleet.agent.domain_reports import INTERVAL_SECONDS, RETRY_SECONDS, Comparis
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import POLL_SECONDS, IdleWatcher
 from fleet.backoff import Backoff, phase
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.errors import FleetError
 from fleet.services.operations.node.node_report import ReportAnswer
 from fleet.telemetry import get_logger, logged_errors

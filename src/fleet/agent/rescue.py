@@ -4,8 +4,8 @@ from functools import partial
 
 from fleet.agent import end_rescue, hardware, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.operation import WorkResult
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.power import rescue
 

@@ -11,12 +11,12 @@ from fleet.agent import hardware, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import Disk, with_root
-from fleet.model.domain import StopCause
-from fleet.model.driver_errors import HypervisorError, refused
-from fleet.model.operation import WorkResult
-from fleet.model.operation_params import ResizeParams
-from fleet.model.progress import ProgressReport
-from fleet.model.sizes import GuestSizes
+from fleet.model.domains.domain import StopCause
+from fleet.model.domains.driver_errors import HypervisorError, refused
+from fleet.model.instances.sizes import GuestSizes
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.operation_params import ResizeParams
+from fleet.model.operations.progress import ProgressReport
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.changes import resize

@@ -7,10 +7,10 @@ from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.stored_disks import disk_source
 from fleet.hypervisor.contract import DiskSource
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, refused
-from fleet.model.operation import REPLACING_STEP, WorkResult
-from fleet.model.progress import never
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
+from fleet.model.operations.operation import REPLACING_STEP, WorkResult
+from fleet.model.operations.progress import never
 from fleet.services.operations.engine.definition import Definition
 from fleet.services.operations.snapshots import restore
 from fleet.telemetry import get_logger, logged_errors

@@ -9,10 +9,10 @@ from functools import partial
 
 from fleet.agent import cdroms, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.operation import CREATING_STEP, REPLACING_STEP, WorkResult
-from fleet.model.operation_params import RevivalParams
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.operations.operation import CREATING_STEP, REPLACING_STEP, WorkResult
+from fleet.model.operations.operation_params import RevivalParams
 from fleet.services.operations.engine import disk_waits, held_operation
 from fleet.services.operations.engine.definition import Definition
 from fleet.services.operations.snapshots import revive

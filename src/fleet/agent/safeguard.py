@@ -15,10 +15,10 @@ from collections.abc import Collection
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.leftovers import AsideReason
+from fleet.model.domains.newer_record import is_later
 from fleet.model.lifecycle import OperationKind
-from fleet.model.newer_record import is_later
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.leftovers import AsideReason
 from fleet.services.audit import safeguard
 
 

@@ -22,15 +22,16 @@ from fleet.measure.load_meter import LoadMeter
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
-from fleet.model import custom_resources, recovery_pace, storage_pools
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.config_value import ConfigError
+from fleet.model import custom_resources
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.config.config_value import ConfigError
+from fleet.model.config.machine_config import MACHINE_KEYS
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import HypervisorError, StorageOffline
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
-from fleet.model.machine_config import MACHINE_KEYS
-from fleet.model.node_token import expiry_us
-from fleet.model.sample import (
+from fleet.model.fencing import recovery_pace
+from fleet.model.nodes.node_token import expiry_us
+from fleet.model.nodes.sample import (
     BORROWS_DISKS,
     GOOD_PROBES_TO_RECOVER,
     NETWORK_PROBLEM,
@@ -38,7 +39,8 @@ from fleet.model.sample import (
     UNDELETABLE_POOLS,
     SampleIn,
 )
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage import storage_pools
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
 from fleet.storage.footprints import GUEST_FOLDER, has_undeletable

@@ -12,11 +12,11 @@ from typing import Final
 
 from fleet.agent import hardware
 from fleet.agent.attempt import OperationAttempt, WorkerContext
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.idleness import AwakeInstance, IdleTimer
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
+from fleet.model.power.idleness import AwakeInstance, IdleTimer
 from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.engine import disk_waits
 from fleet.services.operations.power import sleep

@@ -10,10 +10,10 @@ from fleet.agent.snapshot_store import transfer_errors
 from fleet.disk_stream.copy import ReadableDisk, copy_blocks
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BadSums, SumsReader, SumsWriter
-from fleet.model.disk_snapshot import VARIABLES, Content, disk_part, sums_part
-from fleet.model.driver_errors import HypervisorError, raise_if_cancelled
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.domains.driver_errors import HypervisorError, raise_if_cancelled
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
+from fleet.model.snapshots.disk_snapshot import VARIABLES, Content, disk_part, sums_part
 from fleet.services.operations.snapshots import snapshot, snapshot_pieces
 from fleet.services.operations.snapshots.snapshot import SnapshotJob
 from fleet.telemetry import get_logger, logged_errors

@@ -11,10 +11,10 @@ from blake3 import blake3
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.disk_stream.sums import BadSums
-from fleet.model.disk_snapshot import Content
-from fleet.model.driver_errors import raise_if_cancelled
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import raise_if_cancelled
 from fleet.model.errors import Conflict, DatabaseUnavailable
-from fleet.model.units import MIB
+from fleet.model.snapshots.disk_snapshot import Content
 from fleet.services.disk_snapshots.pieces import HEAD_BYTES, Sent
 from fleet.services.operations.engine.held_operation import Lease
 from fleet.services.operations.snapshots import snapshot_pieces

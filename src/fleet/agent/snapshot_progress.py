@@ -5,9 +5,9 @@ from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.disk_stream.copy import ReadableDisk, Step
-from fleet.model.driver_errors import raise_if_cancelled
-from fleet.model.progress import ProgressReport
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import raise_if_cancelled
+from fleet.model.operations.progress import ProgressReport
 
 BURST_SECONDS: Final = 1.0  # of unused rate that a copy may catch up on
 

@@ -7,10 +7,10 @@ from typing import Protocol
 from urllib.parse import urlencode
 
 from fleet.agent.api_client import NodeApiClient
-from fleet.model.disk_snapshot import VARIABLES
-from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
+from fleet.model.domains.driver_errors import Fault, HypervisorError, unfit_request
 from fleet.model.errors import ApiUnavailable, Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
-from fleet.model.operation import LeasedOperation
+from fleet.model.operations.operation import LeasedOperation
+from fleet.model.snapshots.disk_snapshot import VARIABLES
 from fleet.services.base.calls import ControlPlane, NodeScope
 from fleet.services.disk_snapshots.pieces import Sent
 from fleet.services.operations.engine.held_operation import Lease

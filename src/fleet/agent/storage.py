@@ -4,7 +4,7 @@ import threading
 from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.storage.pool import Pool
 from fleet.telemetry import get_logger, logged_errors
 

@@ -9,9 +9,9 @@ from fleet.agent.snapshot_store import transfer_errors
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import StoredFile
 from fleet.hypervisor.contract import DiskSource
-from fleet.model.disk_snapshot import VARIABLES, DiskFile, DiskFiles
 from fleet.model.disks import ROOT
 from fleet.model.errors import ApiUnavailable
+from fleet.model.snapshots.disk_snapshot import VARIABLES, DiskFile, DiskFiles
 from fleet.services.operations.engine.definition import Definition
 from fleet.services.operations.snapshots import snapshot_transfers
 from fleet.storage.incoming import IncomingFile

@@ -1,9 +1,9 @@
 """Giving a guest its TPM before a boot."""
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation_params import PowerParams
+from fleet.model.operations.operation_params import PowerParams
 from fleet.services.operations.node import guests
 
 

@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from fleet.agent.attempt import WorkerContext
-from fleet.model.domain import Domain
-from fleet.model.driver_errors import refused
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import OperationKind
 from fleet.queue.questions import Message

@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.model.domain import Domain, DomainRecord
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import Domain, DomainRecord
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.domains.newer_record import is_later
 from fleet.model.guest import Guest
-from fleet.model.newer_record import is_later
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.node import guests
 from fleet.telemetry import get_logger, logged_errors

@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 from pydantic import Field
 
 from fleet.api.schemas import ResponseModel
-from fleet.model.hardware import Assignment, DeviceGroup, core_of, is_device, page_size_of
-from fleet.model.resources import CELL_MEMORY, CORES, LOCKED_MEMORY
-from fleet.model.supply import Supply
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, LOCKED_MEMORY
+from fleet.model.capacity.supply import Supply
+from fleet.model.hardware.hardware import Assignment, DeviceGroup, core_of, is_device, page_size_of
 from fleet.services.monitoring.hardware_map import Holder
 
 

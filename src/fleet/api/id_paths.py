@@ -7,8 +7,8 @@ from uuid import UUID
 from pydantic import Field, PlainValidator
 
 from fleet.ledger.records import short_ids
+from fleet.model.base.short_ids import CHARACTERS_MIN, is_short_id
 from fleet.model.errors import NoSuch
-from fleet.model.short_ids import CHARACTERS_MIN, is_short_id
 from fleet.services.base.context import Context
 
 

@@ -12,21 +12,21 @@ from fleet.api.resize_schemas import PendingResize
 from fleet.api.schemas import NullIfEmpty, ResponseModel, ShownState, Timestamp, source
 from fleet.ledger.records.instance_queries.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.base.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.body_problems import StrictModel
-from fleet.model.broken_host import Lack
-from fleet.model.disk_move import MovePhase
-from fleet.model.disk_snapshot import KEEP_DEFAULT
+from fleet.model.domains.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
-from fleet.model.hardware import Assignment
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.input_errors import invalid
-from fleet.model.interfaces import interfaces_of
-from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
+from fleet.model.instances.update import affinity_of
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
-from fleet.model.migration import BANDWIDTH_MB_MAX
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.operations.migration import BANDWIDTH_MB_MAX
 from fleet.model.request import Name, ShutdownSeconds
-from fleet.model.snapshot_coverage import PolicyUse
-from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
-from fleet.model.update import affinity_of
+from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
+from fleet.model.storage.disk_move import MovePhase
+from fleet.model.tasks.broken_host import Lack
 
 
 class WaitingAnswer(ResponseModel):

@@ -6,10 +6,10 @@ from pydantic import Field, model_validator
 
 from fleet.api.schemas import ResponseModel, ShownState
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.custom_resources import RequestedChanges
+from fleet.model.instances.sizes import Size
 from fleet.model.request import CPUS_MAX, PageSize
-from fleet.model.resources import AMOUNT_MAX
-from fleet.model.sizes import Size
 
 DEADLINE_SECONDS_MAX: Final = 7 * 86_400
 

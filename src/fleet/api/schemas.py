@@ -11,9 +11,9 @@ from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeV
 from pydantic_core import to_jsonable_python
 from starlette.responses import Response, StreamingResponse
 
-from fleet.model.json_schemas import IsoTime
+from fleet.model.base.json_schemas import IsoTime
+from fleet.model.base.timestamps import iso
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
-from fleet.model.timestamps import iso
 
 LIFETIME_SECONDS_MAX: Final = 10 * 366 * 86_400
 NO_STORE: Final = {"Cache-Control": "no-store"}

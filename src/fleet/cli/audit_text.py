@@ -10,7 +10,7 @@ from fleet.cli.event_text import EventOptions, as_stored, print_sentences, sente
 from fleet.cli.names import is_uuid
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, plain
-from fleet.model.short_ids import is_short_id, shortened
+from fleet.model.base.short_ids import is_short_id, shortened
 from fleet.model.spelling import suggestion
 
 OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from fleet.cli.output import abridge, wrap
 from fleet.client import Remedy
-from fleet.model.resources import noun_of
+from fleet.model.capacity.resources import noun_of
 from fleet.model.spelling import did_you_mean
 from fleet.sentences.plain_words import in_plain_words
 

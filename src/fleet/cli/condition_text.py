@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from fleet.cli.output import Output, printable
-from fleet.model.condition import MORE
+from fleet.model.conditions.condition import MORE
 
 STYLES: Final = {"critical": "red", "warning": "yellow"}
 INDENT: Final = " " * 12  # as the verdicts of the checks below

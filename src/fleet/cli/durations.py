@@ -7,7 +7,7 @@ from typing import Any, Final
 import typer
 
 from fleet.cli.sizes import INTEGER, InvalidValue
-from fleet.model.condition import MUTE_SECONDS_MAX
+from fleet.model.conditions.condition import MUTE_SECONDS_MAX
 
 AGE_SECONDS_MAX: Final = 100 * 366 * 86_400
 _UNITS: Final = {"weeks?|w": 604_800, "days?|d": 86_400, "hours?|h": 3600, "minutes?|min|m": 60, "seconds?|sec|s": 1}

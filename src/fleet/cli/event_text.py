@@ -16,7 +16,7 @@ from fleet.cli.outcome import Misused
 from fleet.cli.output import GAP, Output, plain, printable
 from fleet.cli.session import CliContext
 from fleet.client.routes import without_none
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
 
 ITEMS_SHOWN_MAX: Final = 8
 RULES_SHOWN_MAX: Final = 2

@@ -15,7 +15,7 @@ from fleet.cli.global_options import HELP_OPTIONS
 from fleet.cli.outcome import Misused
 from fleet.cli.session import CliContext
 from fleet.model.input_errors import shown
-from fleet.model.labels import is_label
+from fleet.model.scheduling.labels import is_label
 from fleet.model.spelling import did_you_mean, suggestion
 
 R = TypeVar("R")

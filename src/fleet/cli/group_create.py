@@ -16,7 +16,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.waiting import WAIT_SECONDS, WaitOptions
 from fleet.client import ApiError, WaitFailed, WaitTimeout
 from fleet.client.routes import without_none
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
 
 PATH: Final = "/instances/batch"
 COLUMNS: Final = ("name", "uuid", "state", "node")

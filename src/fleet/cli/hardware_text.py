@@ -8,7 +8,7 @@ from string import ascii_lowercase, ascii_uppercase
 from typing import Any, Final
 
 from fleet.cli.output import Output, wrap
-from fleet.model.cpu_list import cpu_list_text
+from fleet.model.hardware.cpu_list import cpu_list_text
 
 Part = Mapping[str, Any]
 Use = tuple[str, tuple[str, ...]]  # its description, and the uuids of the holders, whose names need not be unique

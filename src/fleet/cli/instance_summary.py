@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from fleet.cli.guest_endpoint import endpoint_of
 from fleet.cli.instance_history import minute_text
+from fleet.model.base.timestamps import format_duration
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.timestamps import format_duration
 from fleet.names import qualified
 from fleet.sentences import values
 

@@ -18,8 +18,8 @@ from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
 from fleet.cli.virtual_hardware import describe_cdroms, describe_devices, describe_pending_devices
 from fleet.client import ApiError
-from fleet.model.labels import selector_text
-from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
+from fleet.model.nodes.trial_node import NO_REAL_GUEST, is_simulated_in_trial
+from fleet.model.scheduling.labels import selector_text
 from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12

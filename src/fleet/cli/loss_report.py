@@ -6,8 +6,8 @@ from typing import Any, Final
 from fleet.cli.output import Output
 from fleet.cli.recovery_forecast import print_obstacles
 from fleet.cli.session import CliContext
+from fleet.model.capacity.resources import COLUMNS
 from fleet.model.disks import ROOT
-from fleet.model.resources import COLUMNS
 
 ROWS_MAX: Final = 20
 UNITS: Final = {name: dimension.unit for name, dimension in COLUMNS.items()} | {"disk_gb": "GiB of local disk"}

@@ -3,7 +3,7 @@
 | reference        | means                                                                                 |
 |------------------|---------------------------------------------------------------------------------------|
 | a uuid           | that object                                                                           |
-| a short id       | likewise, unless it is a name (`model/short_ids.py`)                                  |
+| a short id       | likewise, unless it is a name (`model/base/short_ids.py`)                             |
 | `NAMESPACE/NAME` | the object of that name in that namespace                                             |
 | a bare name      | the caller's own object; else, for the admin, another namespace's, which is announced |
 
@@ -20,7 +20,7 @@ from fleet.cli.question import agrees, has_terminal
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.client.routes import segment
-from fleet.model.labels import is_label
+from fleet.model.scheduling.labels import is_label
 from fleet.names import SYSTEM
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from fleet.cli.output import Output, warn
 from fleet.cli.resource_option import resource_limits_of
-from fleet.model.resources import DIMENSIONS
+from fleet.model.capacity.resources import DIMENSIONS
 
 
 def amounts_of(quota: Mapping[str, Any]) -> list[tuple[str, int, int | None]]:

@@ -10,8 +10,8 @@ from typer import Option
 from fleet.cli.output import note
 from fleet.cli.sizes import INTEGER, InvalidValue, size_mib
 from fleet.client.routes import without_none
+from fleet.model.base.units import MIB
 from fleet.model.input_errors import shown
-from fleet.model.units import MIB
 
 _BITS: Final = re.compile(r"(\d{1,9}(?:\.\d{1,6})?) ?([MGmg])(?:[Bb]it(?:/s)?|bps|b/s)", re.ASCII)
 _BITS_OF_UNIT: Final = {"M": 10**6, "G": 10**9}

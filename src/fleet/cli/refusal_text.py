@@ -8,8 +8,8 @@ from urllib.parse import parse_qs, unquote
 from fleet.cli.field_names import API_NAMES
 from fleet.cli.outcome import CliRefusal
 from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
+from fleet.model.base.timestamps import format_duration
 from fleet.model.spelling import did_you_mean
-from fleet.model.timestamps import format_duration
 
 FLAGS: Final = {
     "limit_cpus": "--cpus",

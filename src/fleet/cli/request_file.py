@@ -18,11 +18,11 @@ from fleet.cli.rate_options import rate_mb
 from fleet.cli.sizes import page_size_mb, size_gib, size_mib
 from fleet.client.errors import reason
 from fleet.config.plain_file import read_plain, syntax_hints
-from fleet.model.affinity import RESERVED as AFFINITY_LISTS
 from fleet.model.guest import USER_DATA_BYTES_MAX
+from fleet.model.instances.ssh_key import KEY_START, is_private_key, key_entries, parse_ssh_key
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.scheduling.affinity import RESERVED as AFFINITY_LISTS
 from fleet.model.spelling import nearest
-from fleet.model.ssh_key import KEY_START, is_private_key, key_entries, parse_ssh_key
-from fleet.model.stored_request import StoredRequest
 
 KEY_FILE_BYTES_MAX: Final = 1024**2
 FIELD_OF_KEY: Final = API_NAMES | {"storage": "disk_gb", "gpu": "gpus", "host": "node"}

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from fleet.cli.hardware_text import size_text
-from fleet.model.resources import CLUSTER_DIMENSIONS, COLUMNS
-from fleet.model.sizes import Size, live_size
-from fleet.model.stored_request import StoredRequest
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, COLUMNS
+from fleet.model.instances.sizes import Size, live_size
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.sentences import values
 
 

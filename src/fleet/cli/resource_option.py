@@ -10,7 +10,7 @@ from typer import Option
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
 from fleet.cli.sizes import Change, absolute, new_disk_gb, size_gib
-from fleet.model.resources import POOL_PREFIX
+from fleet.model.capacity.resources import POOL_PREFIX
 
 
 def resource_option(help_text: str, *, signed: bool = False) -> Any:

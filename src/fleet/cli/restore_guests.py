@@ -9,8 +9,8 @@ from fleet.cli.output import Output, note
 from fleet.cli.question import confirm_loss
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, short_ids
-from fleet.model.disk_actions import DiskAction
 from fleet.model.errors import Conflict, NotFound
+from fleet.model.storage.disk_actions import DiskAction
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.revival.revival import Order, Outcome, Revival, follow, revive_guests

@@ -64,7 +64,7 @@ def disk_gb(text: str) -> int:
 
 def page_size_mb(text: str) -> int:
     """Return 0 for ordinary memory."""
-    from fleet.model.hardware import PAGE_SIZES_MB  # it loads pydantic, without which commands start faster
+    from fleet.model.hardware.hardware import PAGE_SIZES_MB  # it loads pydantic, without which commands start faster
 
     word = text.strip().lower()
     if word in {"off", "no", "none", "false", "0"}:  # YAML 1.1 reads a bare `off` as false

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.model.pause_causes import pause_cause
+from fleet.model.power.pause_causes import pause_cause
 from fleet.names import qualified
 
 PAUSE_ADVICE: Final = {

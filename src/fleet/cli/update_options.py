@@ -15,7 +15,7 @@ from fleet.cli.rate_options import RateOptions
 from fleet.cli.virtual_hardware import VirtualHardwareOptions, merge_options
 from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.snapshot_coverage import PolicyUse
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
 
 Texts = list[str] | None
 

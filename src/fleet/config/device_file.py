@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config.plain_file import read_plain_file
-from fleet.model.device_file import DeviceEntry, parse_device_file
+from fleet.model.hardware.device_file import DeviceEntry, parse_device_file
 
 BYTES_MAX: Final = 2**20
 

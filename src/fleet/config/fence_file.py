@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config.plain_file import read_plain, syntax_hints
-from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.fence_devices import CEPH, FenceDevice, parse_devices
+from fleet.model.config.config_value import ConfigError, ConfigProblem
+from fleet.model.fencing.fence_devices import CEPH, FenceDevice, parse_devices
 
 AGENTS_FOLDER: Final = "/usr/sbin"  # it is not in the PATH of ordinary users
 # Any other option may be a flag, for which YAML's `no` is meant as false.

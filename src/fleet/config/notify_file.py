@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from fleet.model.notification import NotifyTarget
-from fleet.model.notify_lines import LineProblem, parse_lines
+from fleet.model.conditions.notification import NotifyTarget
+from fleet.model.conditions.notify_lines import LineProblem, parse_lines
 
 FILE_BYTES_MAX: Final = 2**20
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config.shell_file import read_shell_file
-from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.config.config_value import ConfigError, ConfigProblem
 
 REQUIRED: Final = ("RESTIC_REPOSITORY", "RESTIC_PASSWORD")
 KEPT_DEFAULTS: Final = {"daily": 7, "weekly": 4, "monthly": 6}

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import yaml
 
-from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.config.config_value import ConfigError, ConfigProblem
 from fleet.model.input_errors import shown
 
 TEXT_TAG: Final = "tag:yaml.org,2002:str"

@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 from fleet.config.keys import KEYS
 from fleet.config.shell_file import read_shell_file
-from fleet.model.arch import effective_arch
-from fleet.model.cluster_config import canonical_name
-from fleet.model.config_value import ConfigError, ConfigProblem, Scope, format_value
-from fleet.model.machine_config import MACHINE_KEYS, ApiKeys, ControlKeys, NodeKeys, ProcessKeys
-from fleet.model.pool_setting import RbdLocation, overlap_with_default
+from fleet.model.base.arch import effective_arch
+from fleet.model.config.cluster_config import canonical_name
+from fleet.model.config.config_value import ConfigError, ConfigProblem, Scope, format_value
+from fleet.model.config.machine_config import MACHINE_KEYS, ApiKeys, ControlKeys, NodeKeys, ProcessKeys
 from fleet.model.spelling import suggestion
+from fleet.model.storage.pool_setting import RbdLocation, overlap_with_default
 
 DEFAULT_PATH = Path("/etc/sf/config")
 NOT_SET = "(not set)"

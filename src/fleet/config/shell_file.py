@@ -8,8 +8,8 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from fleet.model.cluster_config import canonical_name
-from fleet.model.config_value import ConfigProblem
+from fleet.model.config.cluster_config import canonical_name
+from fleet.model.config.config_value import ConfigProblem
 
 FILE_BYTES_MAX = 2**20
 _VALUE = re.compile(r"""(?:'(?P<single>[^']*)'|"(?P<double>(?:[^"\\]|\\.)*)"|(?P<bare>[^\s'"\\]*))(?:\s+#.*)?""")

@@ -7,7 +7,7 @@ import sys
 from fleet.host_setup.apply import apply
 from fleet.host_setup.check import check
 from fleet.host_setup.kernel import Kernel
-from fleet.model.config_value import ConfigError
+from fleet.model.config.config_value import ConfigError
 from fleet.sysfs import ROOT
 
 

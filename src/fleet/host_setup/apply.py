@@ -9,9 +9,9 @@ from fleet.config.device_file import read_device_file
 from fleet.host_setup import huge_pages, virtual_functions
 from fleet.host_setup.kernel import Kernel
 from fleet.host_setup.record import SetupRecord
-from fleet.model.config_value import ConfigError
-from fleet.model.device_file import DeviceEntry
-from fleet.model.page_reservation import Reservation, parse_reservation
+from fleet.model.config.config_value import ConfigError
+from fleet.model.hardware.device_file import DeviceEntry
+from fleet.model.hardware.page_reservation import Reservation, parse_reservation
 
 SETTINGS: Final = "etc/sf/hardware.json"  # without it, everything is taken back
 

@@ -9,11 +9,11 @@ from fleet.host_setup import huge_pages, virtual_functions
 from fleet.host_setup.apply import with_removed_cards, with_removed_sizes
 from fleet.host_setup.record import SetupRecord
 from fleet.measure.hardware import judge
-from fleet.model.cpu_list import parse_cpu_list
-from fleet.model.device_file import parse_device_file
-from fleet.model.gpu_report import pci_address
-from fleet.model.machine_config import MACHINE_KEYS
-from fleet.model.page_reservation import parse_reservation
+from fleet.model.config.machine_config import MACHINE_KEYS
+from fleet.model.hardware.cpu_list import parse_cpu_list
+from fleet.model.hardware.device_file import parse_device_file
+from fleet.model.hardware.gpu_report import pci_address
+from fleet.model.hardware.page_reservation import parse_reservation
 
 
 def check(root: Path, values: Mapping[str, Any]) -> list[str]:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.host_setup.kernel import Kernel
-from fleet.model.page_reservation import SIZE_NAMES, Reservation
+from fleet.model.hardware.page_reservation import SIZE_NAMES, Reservation
 from fleet.sysfs.files import text_of
 from fleet.sysfs.topology import CellPages, pool_folder, read_cells, read_pages
 

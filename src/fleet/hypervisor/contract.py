@@ -19,26 +19,26 @@ from typing import Final, Protocol
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.copy import ReadableDisk
-from fleet.model.abilities import Abilities
-from fleet.model.console_log import ConsolePart
-from fleet.model.disk_move import SwitchSigns
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.console.display import NoScreen
+from fleet.model.console.keyboard import KeyPress
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.display import NoScreen
-from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
-from fleet.model.guest_info import GuestInfo
-from fleet.model.hardware import NO_HARDWARE, Assignment
-from fleet.model.idleness import Activity
+from fleet.model.domains.domain import Domain, DomainRecord, MigrationEndpoint
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.image import Image
-from fleet.model.keyboard import KeyPress
-from fleet.model.leftovers import PoolEntry, PoolPage
-from fleet.model.load import GuestCounters
-from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
-from fleet.model.operation_params import Displacement
-from fleet.model.progress import Cancelled, Progress, never, no_progress
+from fleet.model.instances.sizes import GuestSizes, Size
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.load import GuestCounters
+from fleet.model.operations.migration import THROTTLE_SECONDS_DEFAULT
+from fleet.model.operations.operation_params import Displacement
+from fleet.model.operations.progress import Cancelled, Progress, never, no_progress
+from fleet.model.power.idleness import Activity
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
-from fleet.model.sizes import GuestSizes, Size
+from fleet.model.storage.disk_move import SwitchSigns
+from fleet.model.storage.leftovers import PoolEntry, PoolPage
 from fleet.storage.incoming import IncomingFile
 
 

@@ -1,7 +1,7 @@
 """What every driver refuses to do with a disk."""
 
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused, unfit_request
 
 
 def asleep() -> HypervisorError:

@@ -1,10 +1,10 @@
 """Which changes of its hardware a guest can take. Every driver follows these rules."""
 
 from fleet.hypervisor.contract import MigrationSpec
-from fleet.model.domain import Domain
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
-from fleet.model.hardware import NO_HARDWARE, Assignment
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 
 
 def takes_size(domain: Domain, spec: DomainSpec) -> bool:

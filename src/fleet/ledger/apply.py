@@ -41,7 +41,7 @@ from fleet.ledger.plan import (
 from fleet.ledger.records import operations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.task_state import tasks
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.telemetry import get_logger
 
 Outcome = AdmissionOutcome | release.Released | release.NothingToRelease | Written | Outdated | Postponed

@@ -15,13 +15,13 @@ from fleet.ledger.records.operations import NewOperation, OperationUpdate
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots.disk_snapshots import DiskSnapshotChange
 from fleet.ledger.records.task_state.tasks import TaskChange
-from fleet.model.admission import NOTHING, AdmissionOutcome, Stage
+from fleet.model.capacity.admission import NOTHING, AdmissionOutcome, Stage
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
-from fleet.model.hardware import exclusive_of
-from fleet.model.network_access import Joins
-from fleet.model.resources import Amounts
-from fleet.model.supply import Need
+from fleet.model.hardware.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
+from fleet.model.hardware.hardware import exclusive_of
+from fleet.model.networks.network_access import Joins
 
 if TYPE_CHECKING:  # it imports numpy, which sf-resources does not need
     from fleet.placement.rules import Constraints
@@ -161,7 +161,7 @@ class ReserveCharge(Growth):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LastResortCharge(ReserveCharge):
-    """Reserves a node that fleet keeps cordoned, because it has failed twice (`model/node_return.py`)."""
+    """Reserves a node that fleet keeps cordoned, because it has failed twice (`model/fencing/node_return.py`)."""
 
     schedulings: ClassVar[tuple[str, ...]] = ("enabled", "cordoned")
 

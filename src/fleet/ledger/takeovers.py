@@ -1,7 +1,7 @@
 """A takeover: a new instance replaces an adopted guest, from a copy of its disks.
 
-The only link is the new instance's identity (`model/identity.py`), which names the adopted instance. The new domain
-keeps it, so a rebuilt ledger has it too. Nothing has to be undone when the new instance goes.
+The only link is the new instance's identity (`model/instances/identity.py`), which names the adopted instance. The new
+domain keeps it, so a rebuilt ledger has it too. Nothing has to be undone when the new instance goes.
 
 | of the adopted instance  | in the transaction of the create                 | once the new instance is gone   |
 |--------------------------|--------------------------------------------------|---------------------------------|
@@ -27,9 +27,9 @@ from fleet.ledger.records import events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
-from fleet.model import power_events
 from fleet.model.errors import Busy, Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.power import power_events
 from fleet.names import qualified
 
 REPLACED: Final = "instance replaced"

@@ -41,29 +41,29 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import snapshot_schedules
-from fleet.model.admission import Busy, Charge
-from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
-from fleet.model.domain import DomainRecord
+from fleet.model.capacity.admission import Busy, Charge
+from fleet.model.domains.domain import DomainRecord
+from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.inheritance import with_present_settings
-from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate
-from fleet.model.interfaces import interfaces_of
-from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.neighbour_rules import Break
-from fleet.model.network_access import reported_network
-from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
-from fleet.model.operation import CHANGING_STEP, EvacuationMethod
-from fleet.model.operation_params import EvacuationParams
-from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
-from fleet.model.request import parse_stored_request
-from fleet.model.stored_request import StoredRequest, without_fields
-from fleet.model.update import (
+from fleet.model.instances.stored_request import StoredRequest, without_fields
+from fleet.model.instances.update import (
     PLACEMENT_FIELDS,
     SCHEDULE_FIELDS,
     VIRTUAL_HARDWARE_FIELDS,
     InstanceUpdate,
     changeable_values,
 )
+from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.networks.inheritance import with_present_settings
+from fleet.model.networks.interface_update import STORED_FIELDS, InterfaceUpdate
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.networks.network_access import reported_network
+from fleet.model.operations.operation import CHANGING_STEP, EvacuationMethod
+from fleet.model.operations.operation_params import EvacuationParams
+from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
+from fleet.model.request import parse_stored_request
+from fleet.model.scheduling.affinity import DEPRECATED_EVENT, parse_affinity
+from fleet.model.scheduling.neighbour_rules import Break
 from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"

@@ -1,16 +1,19 @@
-"""When an update may ask for new UEFI variables, and when it must. `model/secure_boot.py` has the later steps."""
+"""When an update may ask for new UEFI variables, and when it must.
+
+`model/domains/secure_boot.py` has the later steps.
+"""
 
 from sqlalchemy import Connection
 
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.domains.present_virtual_hardware import features_of_guest
+from fleet.model.domains.secure_boot import require_checkable
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
-from fleet.model.present_virtual_hardware import features_of_guest
-from fleet.model.secure_boot import require_checkable
+from fleet.model.nodes.features import Feature
 
 
 def require_consistent(conn: Connection, before: InstanceView, after: InstanceView) -> None:

@@ -9,9 +9,9 @@ from fleet.ledger import variable_resets
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
-from fleet.model.features import lacking_in_words
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import InstanceState
+from fleet.model.nodes.features import lacking_in_words
 
 _ALSO_ASLEEP: Final = frozenset({"virtual_hardware.tablet", "virtual_hardware.drives"})
 

@@ -16,7 +16,7 @@ from fleet.client.routes import without_none
 from fleet.client.waiting import poll
 from fleet.loadtest.options import SimulateOptions
 from fleet.loadtest.simulate import parse_shape
-from fleet.model.backtest import ADDED_NODES_MAX
+from fleet.model.scheduling.backtest import ADDED_NODES_MAX
 
 APPLICABLE: Final = frozenset(
     {"history", "strategies", "settings", "without_node", "add_nodes", "limit", "seed", "as_json"}

@@ -7,7 +7,7 @@ from typing import Any
 
 from fleet.cli.outcome import Unexpected
 from fleet.client import Client
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 
 class AdminClient(Client):

@@ -17,7 +17,7 @@ from fleet.cli.steps import steps
 from fleet.loadtest import report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, events_of
-from fleet.model.resources import Amounts, amount_text
+from fleet.model.capacity.resources import Amounts, amount_text
 from fleet.placement.explain.ruled_out import listed, predicate, reason_words
 from fleet.simulation.scenario import Arrival, InstanceShape
 from fleet.trial.control_plane import IMAGE

@@ -15,7 +15,7 @@ from fleet.client import ClientError
 from fleet.loadtest import verify
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.report import Report
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec
 from fleet.simulation.tally import PlacedTask, Tally

@@ -16,8 +16,8 @@ from fleet.cli.file_text import decode
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.client.errors import reason
-from fleet.model.gpu import parse_kind
-from fleet.model.gpu_report import MODEL_CHARACTERS_MAX, UNITS_MAX
+from fleet.model.hardware.gpu import parse_kind
+from fleet.model.hardware.gpu_report import MODEL_CHARACTERS_MAX, UNITS_MAX
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
 
 TASK_DISK_GB: Final = 10  # the format has no disks

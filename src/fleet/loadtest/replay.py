@@ -20,7 +20,7 @@ from fleet.loadtest import openb, plots, report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, LoadEvent, events_of
 from fleet.loadtest.options import ReplayOptions
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.names import SYSTEM
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec, fill
 from fleet.simulation.tally import Tally

@@ -19,9 +19,9 @@ from fleet.config.plain_file import read_plain
 from fleet.loadtest import openb, plots, report
 from fleet.loadtest.options import SimulateOptions
 from fleet.measure.simulated_node import SimulatedNode, read_nodes
-from fleet.model.capacity import memory_reserved_mb
-from fleet.model.cluster_config import FALLBACK_NAMES, ClusterConfig
-from fleet.model.config_value import ConfigError
+from fleet.model.capacity.capacity import memory_reserved_mb
+from fleet.model.config.cluster_config import FALLBACK_NAMES, ClusterConfig
+from fleet.model.config.config_value import ConfigError
 from fleet.model.spelling import suggestion
 from fleet.placement.stage import all_strategies
 from fleet.simulation.compare import compare

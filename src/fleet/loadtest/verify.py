@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from fleet.client import Client
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.simulation.scenario import NodeSpec
 
 RESOURCE_PREFIXES: Final = {"cpus": "cpu", "memory_mb": "ram", "disk_gb": "disk"}  # in `/admin/resources`

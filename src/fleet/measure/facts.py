@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import NamedTuple, Protocol
 
-from fleet.model.domain import Domain
-from fleet.model.gpu_report import ReportedUnit, pci_address
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.gpu_report import ReportedUnit, pci_address
 
 LOAD_MINUTES = (1, 5, 15)
 NO_LOAD = (0.0, 0.0, 0.0)

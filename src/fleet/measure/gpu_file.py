@@ -8,8 +8,8 @@ from pydantic import ValidationError, model_validator
 from fleet.config.plain_file import read_plain_file
 from fleet.measure.facts import GpuReading
 from fleet.model.body_problems import field_of, parsed, sentence_of
-from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.gpu_declaration import CardBody, CardCount, GpuFields, InventoryBody, SliceBody
+from fleet.model.config.config_value import ConfigError, ConfigProblem
+from fleet.model.hardware.gpu_declaration import CardBody, CardCount, GpuFields, InventoryBody, SliceBody
 from fleet.model.input_errors import Findings, shown
 from fleet.model.spelling import suggestion
 

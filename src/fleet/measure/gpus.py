@@ -13,7 +13,7 @@ from pathlib import Path
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpu_file import read_gpu_file
 from fleet.measure.nvml import pci_cell, pci_link, read_driver
-from fleet.model.gpu_report import CELL, HELD_BY, IOMMU_GROUP, ReportedUnit
+from fleet.model.hardware.gpu_report import CELL, HELD_BY, IOMMU_GROUP, ReportedUnit
 from fleet.time_limit import TimeLimit
 
 READ_SECONDS = 15.0

@@ -1,4 +1,4 @@
-"""Reads the address, processor, kernel and uptime of this host (`model/host_description.py`)."""
+"""Reads the address, processor, kernel and uptime of this host (`model/nodes/host_description.py`)."""
 
 import socket
 from collections.abc import Mapping, Sequence
@@ -8,7 +8,7 @@ from typing import Final
 
 import psutil
 
-from fleet.model.host_description import HostDescription
+from fleet.model.nodes.host_description import HostDescription
 from fleet.sysfs.files import text_of
 
 NAT_BRIDGE_PREFIX: Final = "virbr"  # libvirt gives such a bridge the same address on every host

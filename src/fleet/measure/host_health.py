@@ -1,4 +1,4 @@
-"""Measures the clock, the system's disks and the waiting updates of this host (`model/host_health.py`)."""
+"""Measures the clock, the system's disks and the waiting updates of this host (`model/nodes/host_health.py`)."""
 
 import time
 from collections import defaultdict
@@ -10,7 +10,8 @@ from typing import Final
 from fleet.measure.facts import FilesystemFacts
 from fleet.measure.security_updates import UpdateCounter
 from fleet.measure.this_machine import ThisMachine
-from fleet.model import fullness, host_health
+from fleet.model.nodes import host_health
+from fleet.model.storage import fullness
 from fleet.time_limit import TimeLimit
 
 SYSTEM_PATHS: Final = ("/", "/var", "/var/log", "/var/lib/mysql", "/var/lib/redis")

@@ -16,7 +16,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Final
 
 from fleet.measure.load_meter import WINDOW_SECONDS_MAX
-from fleet.model.load import CPU_DIGITS, GUEST_FRACTIONS, NODE_FRACTIONS, GuestLoad, NodeUse
+from fleet.model.nodes.load import CPU_DIGITS, GUEST_FRACTIONS, NODE_FRACTIONS, GuestLoad, NodeUse
 
 if TYPE_CHECKING:  # the worker reads the history, and starts sooner without the meters
     from fleet.measure.sample import NodeSample

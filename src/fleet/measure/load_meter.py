@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from fleet.measure.hardware.load import busy_part
 from fleet.measure.host_counters import HostCounters, read_host_counters
-from fleet.model.domain import Domain, DomainState
-from fleet.model.load import CPU_DIGITS, LIMIT_BITS, GuestCounters, GuestLoad, NodeLoad
+from fleet.model.base.units import MIB
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.nodes.load import CPU_DIGITS, LIMIT_BITS, GuestCounters, GuestLoad, NodeLoad
 from fleet.model.rate_limits import RateLimits
-from fleet.model.units import MIB
 
 if TYPE_CHECKING:  # the worker reads the history, and starts sooner without the meters
     from fleet.measure.sample import NodeSample

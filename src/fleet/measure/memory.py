@@ -1,8 +1,8 @@
 """The memory metrics, in MiB."""
 
 from fleet.measure.facts import MemoryFacts, Reservations
-from fleet.model.capacity import memory_reserved_mb
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.capacity.capacity import memory_reserved_mb
 
 
 def memory_fields(memory: MemoryFacts, reservations: Reservations) -> dict[str, int]:

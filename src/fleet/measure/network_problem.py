@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.networks.network import NetworkKind, NodeNetwork
 from fleet.sysfs.bridges import DEVICES, missing_uplink, uplinks_without_carrier
 
 FIREWALL_PROBLEM: Final = Path("/run/sf-firewall/problem")  # the role's unit writes it while its repair fails

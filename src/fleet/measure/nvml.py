@@ -10,10 +10,19 @@ from pathlib import Path
 from typing import Any
 
 from fleet.measure.facts import GpuReading
-from fleet.model.gpu import parse_profile
-from fleet.model.gpu_report import CELL, HELD_BY, UNITS_MAX, CardHolder, ReportedUnit, Unit, pci_address, unit_problem
+from fleet.model.base.units import MIB
+from fleet.model.hardware.gpu import parse_profile
+from fleet.model.hardware.gpu_report import (
+    CELL,
+    HELD_BY,
+    UNITS_MAX,
+    CardHolder,
+    ReportedUnit,
+    Unit,
+    pci_address,
+    unit_problem,
+)
 from fleet.model.input_errors import shown
-from fleet.model.units import MIB
 from fleet.sysfs.files import text_of
 
 # NVML's error codes.

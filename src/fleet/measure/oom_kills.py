@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.measure.host_counters import read_counts
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.domains.domain import Domain, DomainState, StopCause
 
 MACHINES: Final = Path("/sys/fs/cgroup/machine.slice")
 GUEST_SCOPE_PREFIX: Final = "machine-qemu"

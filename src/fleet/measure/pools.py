@@ -9,9 +9,9 @@ from threading import Thread
 from typing import Final
 
 from fleet.measure.sample import part_of
-from fleet.model.capacity import foreign_disk_gb
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.capacity.capacity import foreign_disk_gb
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.pool import NO_ANSWER, Pool
 from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger

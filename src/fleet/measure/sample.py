@@ -12,13 +12,20 @@ from fleet.measure.facts import LOAD_MINUTES, NO_LOAD, DomainSource, GpuReading,
 from fleet.measure.gpus import shortened
 from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.memory import memory_fields
-from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_gb
-from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
-from fleet.model.hardware import HardwareOffer
-from fleet.model.load import GuestLoad
-from fleet.model.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.capacity.capacity import cpu_schedulable, floored_product, foreign_disk_gb
+from fleet.model.domains.domain import (
+    GUESTS_LISTED_MAX,
+    WITHOUT_PAGE_REPORTING,
+    Domain,
+    DomainState,
+    DomainSums,
+    sum_domains,
+)
+from fleet.model.hardware.hardware import HardwareOffer
+from fleet.model.nodes.load import GuestLoad
+from fleet.model.nodes.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.footprints import guests_occupied_mb
 from fleet.sysfs.topology import reserved_mb
 

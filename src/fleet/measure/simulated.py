@@ -12,11 +12,11 @@ from fleet.measure.hardware.simulated import SimulatedHardware
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated_load import share_cpus
 from fleet.measure.simulated_node import SimulatedNode
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import gb_by_pool
-from fleet.model.domain import Domain, DomainState, sum_domains
-from fleet.model.load import GuestLoad
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB, MIB
+from fleet.model.domains.domain import Domain, DomainState, sum_domains
+from fleet.model.nodes.load import GuestLoad
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.sysfs.topology import reserved_mb
 
 BUSY_PREFIX = "busy-"  # a simulated guest with such a name wants all its vCPUs

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from fleet.model.load import CPU_DIGITS, GuestLoad, NodeLoad
+from fleet.model.nodes.load import CPU_DIGITS, GuestLoad, NodeLoad
 
 
 def share_cpus(threads: float, demands: Mapping[str, float], base: float = 0) -> tuple[NodeLoad, dict[str, GuestLoad]]:

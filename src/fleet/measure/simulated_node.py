@@ -11,16 +11,16 @@ from fleet.config.plain_file import read_plain_file
 from fleet.measure import gpu_file
 from fleet.measure.gpu_file import DeclaredGpus, file_problems, normalized
 from fleet.measure.hardware.cores import valid_cores
-from fleet.model import resources
 from fleet.model.body_problems import StrictModel
-from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.cpu_list import CPU_NUMBER_MAX, parse_cpu_list
+from fleet.model.capacity import resources
+from fleet.model.config.config_value import ConfigError, ConfigProblem
 from fleet.model.custom_resources import DECLARED_MAX, Counts, declared_name_problem
-from fleet.model.hardware import CELLS_MAX, CORE_THREADS_MAX, PAGE_SIZES
+from fleet.model.hardware.cpu_list import CPU_NUMBER_MAX, parse_cpu_list
+from fleet.model.hardware.hardware import CELLS_MAX, CORE_THREADS_MAX, PAGE_SIZES
 from fleet.model.input_errors import kind_of, shown
-from fleet.model.labels import LABEL
-from fleet.model.pool_setting import PoolLocation, name_problem, overlap
-from fleet.model.storage_pools import POOLS_MAX
+from fleet.model.scheduling.labels import LABEL
+from fleet.model.storage.pool_setting import PoolLocation, name_problem, overlap
+from fleet.model.storage.storage_pools import POOLS_MAX
 from fleet.sysfs.topology import Cell, CellPages, reserved_mb
 
 AMOUNT_MAX = 10**12

@@ -6,15 +6,15 @@ from typing import Annotated, Any, Final
 
 from pydantic import BeforeValidator, Field
 
-from fleet.model import storage_pools
 from fleet.model.body_problems import parsed
+from fleet.model.capacity.resources import AMOUNT_MAX, CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
+from fleet.model.capacity.supply import Holding, totals_of
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.gpu_inventory import GPUS
+from fleet.model.hardware.gpu_inventory import GPUS
 from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
-from fleet.model.labels import is_label
-from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
+from fleet.model.scheduling.labels import is_label
 from fleet.model.spelling import did_you_mean, nearest
-from fleet.model.supply import Holding, totals_of
+from fleet.model.storage import storage_pools
 
 REQUESTED_MAX: Final = 16
 DECLARED_MAX: Final = 64  # on one node, and in one claim

@@ -8,11 +8,11 @@ from typing import Annotated, Any, Final, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from fleet.model import storage_pools
+from fleet.model.base.json_schemas import without_default
 from fleet.model.body_problems import StrictModel
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.input_errors import shown
-from fleet.model.json_schemas import without_default
+from fleet.model.storage import storage_pools
 
 DATA_DISKS_MAX: Final = 8
 SIZE_GB_MAX: Final = 2**20  # 1 PiB; a qcow2 with the default cluster size ends at 2 PiB

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.hardware import NO_HARDWARE, Assignment
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState
-from fleet.model.rescue import Rescue
+from fleet.model.power.rescue import Rescue
 
 USER_DATA_BYTES_MAX = 65_536
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0e-\x1f\x7f-\x9f]")  # all but tabs, line ends and page breaks

@@ -5,10 +5,10 @@ from typing import Annotated, Any, Final, NamedTuple, Self
 
 from pydantic import Field
 
+from fleet.model.base.json_schemas import without_default
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature, lacking_in_words
 from fleet.model.input_errors import invalid
-from fleet.model.json_schemas import without_default
+from fleet.model.nodes.features import Feature, lacking_in_words
 
 DISK_IOPS_MAX: Final = 10_000_000
 DISK_RATE_MB_MAX: Final = 1024**2

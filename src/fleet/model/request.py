@@ -16,39 +16,40 @@ import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
 
 from fleet.arch_names import arch_within
-from fleet.model import hardware, storage_pools
-from fleet.model.affinity import AffinitySpec, parse_affinity
-from fleet.model.arch import parse_arch
+from fleet.model.base.arch import parse_arch
+from fleet.model.base.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape, TagAffinity, without_default
 from fleet.model.body_problems import StrictModel, parsed, problems_of
-from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
+from fleet.model.capacity.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
+from fleet.model.capacity.supply import Need
+from fleet.model.config.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.custom_resources import Requested, without_zeros
 from fleet.model.data_disks import DataDisks, PoolName
-from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
-from fleet.model.features import Feature
-from fleet.model.fixed_addresses import FixedAddresses, require_hosts
-from fleet.model.gpu import parse_kind, parse_profile, supports_mig
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.guest import parse_user_data
-from fleet.model.identity import Identity
+from fleet.model.hardware import hardware
+from fleet.model.hardware.gpu import parse_kind, parse_profile, supports_mig
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
-from fleet.model.interface_settings import InterfaceSettings
-from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape, TagAffinity, without_default
-from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
+from fleet.model.instances.identity import Identity
+from fleet.model.instances.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
+from fleet.model.instances.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
+from fleet.model.instances.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.network import NETWORKS_MAX
-from fleet.model.present_virtual_hardware import features_of_guest
+from fleet.model.networks.fixed_addresses import FixedAddresses, require_hosts
+from fleet.model.networks.interface_settings import InterfaceSettings
+from fleet.model.networks.network import NETWORKS_MAX
+from fleet.model.nodes.features import Feature
 from fleet.model.rate_limits import LIMIT_FIELDS, DiskIops, DiskRate, NetworkRate
-from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
-from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
-from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
+from fleet.model.scheduling.affinity import AffinitySpec, parse_affinity
+from fleet.model.scheduling.labels import LABEL_SYNTAX, is_label, parse_labels
+from fleet.model.scheduling.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, SHUTDOWN_SECONDS_MAX
-from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
-from fleet.model.snapshot_coverage import PolicyUse
-from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
-from fleet.model.stored_request import StoredRequest
-from fleet.model.supply import Need
+from fleet.model.snapshots.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
+from fleet.model.storage import storage_pools
 from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, Cdroms, VirtualHardware
 
 DEFAULT_NAME = "instance"

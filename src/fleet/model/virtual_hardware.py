@@ -7,14 +7,14 @@ from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field
 
-from fleet.model.arch import ARM64
+from fleet.model.base.arch import ARM64
 from fleet.model.body_problems import StrictModel
-from fleet.model.features import Feature
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid, shown
-from fleet.model.labels import LABEL_SYNTAX, is_label
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.nodes.features import Feature
+from fleet.model.scheduling.labels import LABEL_SYNTAX, is_label
 
 DRIVE_COUNT: Final = 2  # a drive cannot be added to a running guest, so a guest has all of them or none
 UTC_CLOCK: Final = "utc"

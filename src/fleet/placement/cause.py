@@ -6,15 +6,16 @@ no GPU node, and last the stage that dropped the remaining nodes.
 
 from dataclasses import dataclass, replace
 
-from fleet.model import custom_resources, storage_pools
+from fleet.model import custom_resources
+from fleet.model.capacity.resources import DIMENSIONS, amount_text
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.fixed_addresses import names_only_mac
-from fleet.model.labels import selector_text
-from fleet.model.network_access import may_join
+from fleet.model.networks.fixed_addresses import names_only_mac
+from fleet.model.networks.network_access import may_join
 from fleet.model.rate_limits import unlimitable, user_network_problem
 from fleet.model.request import Reason
-from fleet.model.resources import DIMENSIONS, amount_text
-from fleet.model.rules import within_keys
+from fleet.model.scheduling.labels import selector_text
+from fleet.model.scheduling.rules import within_keys
+from fleet.model.storage import storage_pools
 from fleet.placement import locked_memory, stocks
 from fleet.placement.explain import explanation, shortage
 from fleet.placement.explain.explanation import abbreviate, all_drops, filters_where, largest, names_of, union

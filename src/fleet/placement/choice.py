@@ -6,9 +6,9 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.decision import Decision
 from fleet.model.request import Reason
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.trace import DecisionTrace
 

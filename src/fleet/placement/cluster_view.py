@@ -6,10 +6,10 @@ from typing import Any, Final, Self
 
 import numpy as np
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import GpuInventory
-from fleet.model.node import NodeRecord
-from fleet.model.supply import NO_NODE, Supply
+from fleet.model.capacity.supply import NO_NODE, Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import GpuInventory
+from fleet.model.nodes.node import NodeRecord
 from fleet.placement.columns import LEDGER_AT, CounterRow, Indexes, Ints, StorageUse, counter_row, matrices
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.formats.document import read_document, write_document

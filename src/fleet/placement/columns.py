@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.figures import FIGURE_MAX
-from fleet.model.node import NodeRecord, NodeState, Scheduling
-from fleet.model.sample import SPINDLES_BUSY
+from fleet.model.nodes.figures import FIGURE_MAX
+from fleet.model.nodes.node import NodeRecord, NodeState, Scheduling
+from fleet.model.nodes.sample import SPINDLES_BUSY
 
 Ints: TypeAlias = NDArray[np.int64]
 Mask: TypeAlias = NDArray[np.bool_]

@@ -16,15 +16,17 @@ from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
 
-from fleet.model import capacity, pressure, storage_pools
-from fleet.model.arch import effective_arch
-from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.hardware import PAGE_SIZES_MB, page_size_of, pages_name
-from fleet.model.node import NodeRecord, Offer
-from fleet.model.sample import offline_networks, storage_problem
-from fleet.model.stock import Stock
-from fleet.model.supply import Need
+from fleet.model.base.arch import effective_arch
+from fleet.model.capacity import capacity
+from fleet.model.capacity.capacity import ledger_headroom, measured_headroom, to_milli
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Need
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.hardware import PAGE_SIZES_MB, page_size_of, pages_name
+from fleet.model.nodes import pressure
+from fleet.model.nodes.node import NodeRecord, Offer
+from fleet.model.nodes.sample import offline_networks, storage_problem
+from fleet.model.storage import storage_pools
 from fleet.placement import columns
 from fleet.placement.columns import (
     ACTIVE,

@@ -8,7 +8,14 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.gpu_inventory import NO_GPUS, GpuInventory, GpuRequest, free_units, instances_fitting, owned_units
+from fleet.model.hardware.gpu_inventory import (
+    NO_GPUS,
+    GpuInventory,
+    GpuRequest,
+    free_units,
+    instances_fitting,
+    owned_units,
+)
 from fleet.placement.columns import Ints, Mask
 
 SHAPES_SPARE: Final = 1000  # unused shapes are dropped when shapes outnumber nodes by this many

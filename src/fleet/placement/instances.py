@@ -9,10 +9,10 @@ from typing import Self
 
 import numpy as np
 
-from fleet.model.admission import Charge
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.resources import Amounts
-from fleet.model.supply import Holding
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Holding
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
 from fleet.placement.columns import Indexes
 
 

@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from fleet.model.capacity import lost_overcommit_mb
-from fleet.model.hardware import locked_mb_of
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.supply import Need
+from fleet.model.capacity.capacity import lost_overcommit_mb
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import Need
+from fleet.model.hardware.hardware import locked_mb_of
 from fleet.placement import stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns

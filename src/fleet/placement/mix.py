@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple, TypeAlias
 
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.model.request import PlacementRequest
 
 SHAPES_MAX: Final = 36  # bounds the time of a decision

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 import numpy as np
 
-from fleet.model.neighbour_rules import Break, Clause, Search, Tag, matching_tags
+from fleet.model.scheduling.neighbour_rules import Break, Clause, Search, Tag, matching_tags
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.instances import InstanceRecord

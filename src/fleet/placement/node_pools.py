@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Final, NamedTuple
 
-from fleet.model.arch import AMD64, effective_arch
+from fleet.model.base.arch import AMD64, effective_arch
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.columns import Mask
 from fleet.placement.explain.explanation import all_drops, filters_where, names_of, never_fits, union

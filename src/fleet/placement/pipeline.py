@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from fleet.model.decision import Decision, Outcome
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import PlacementRequest
+from fleet.model.scheduling.decision import Decision, Outcome
 from fleet.placement import cause
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import Mask

@@ -7,11 +7,11 @@ from typing import Any, Final, Self, TypeVar
 
 import numpy as np
 
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Holding, totals_of
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import Amounts
-from fleet.model.supply import Holding, totals_of
 from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 

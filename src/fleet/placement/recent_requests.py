@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.mix import SHAPES_MAX, Mix, Shape, Weighted
 

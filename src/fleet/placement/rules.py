@@ -7,11 +7,21 @@ from typing import Protocol, Self
 
 import numpy as np
 
-from fleet.model.affinity import Entries, TagMatch
-from fleet.model.arch import effective_arch
-from fleet.model.neighbour_rules import Clause, NeighbourRules, Tag
+from fleet.model.base.arch import effective_arch
 from fleet.model.request import InstanceRequest
-from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, instance_pairs, leaves, node_keys, within_keys
+from fleet.model.scheduling.affinity import Entries, TagMatch
+from fleet.model.scheduling.neighbour_rules import Clause, NeighbourRules, Tag
+from fleet.model.scheduling.rules import (
+    AnyOf,
+    Node,
+    Operator,
+    Resource,
+    Rule,
+    instance_pairs,
+    leaves,
+    node_keys,
+    within_keys,
+)
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
 from fleet.placement.instances import InstanceGroup

@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.cluster_config import parse_cluster_value
+from fleet.model.config.cluster_config import parse_cluster_value
 from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
 from fleet.model.input_errors import refusal_of
 from fleet.model.spelling import suggestion

@@ -4,12 +4,13 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from fleet.model import capacity, storage_pools
-from fleet.model.gpu_inventory import GPUS, GpuRequest, is_gpu
-from fleet.model.hardware import locked_mb_of
-from fleet.model.resources import LOCKED_MEMORY, DimensionFigure
-from fleet.model.stock import Stock
-from fleet.model.supply import Holding, Need
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import LOCKED_MEMORY, DimensionFigure
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Holding, Need
+from fleet.model.hardware.gpu_inventory import GPUS, GpuRequest, is_gpu
+from fleet.model.hardware.hardware import locked_mb_of
+from fleet.model.storage import storage_pools
 from fleet.placement.columns import COLUMN_MAX, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from fleet.model.hardware import with_open_reserves
-from fleet.model.supply import Holding, Need, Supply, with_shared_use
+from fleet.model.capacity.supply import Holding, Need, Supply, with_shared_use
+from fleet.model.hardware.hardware import with_open_reserves
 from fleet.placement.columns import Ints, Mask
 
 RESOURCES_CACHED_MAX: Final = 256  # requests choose the names, so the cache of their columns needs a bound

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from fleet.model.decision import Decision, StageResult
-from fleet.model.resources import CELL_MEMORY, CLUSTER_DIMENSIONS, CORES, LOCKED_MEMORY
+from fleet.model.capacity.resources import CELL_MEMORY, CLUSTER_DIMENSIONS, CORES, LOCKED_MEMORY
+from fleet.model.scheduling.decision import Decision, StageResult
 from fleet.placement.columns import Indexes, Mask
 from fleet.placement.explain import cells, explanation
 from fleet.placement.explain.ruled_out import ruled_out

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.admission import PAYER_STAGES, AdmissionOutcome, Busy, Refused, RuleBroken, Stage
+from fleet.model.capacity.admission import PAYER_STAGES, AdmissionOutcome, Busy, Refused, RuleBroken, Stage
 from fleet.placement.columns import Indexes
 
 ROUNDS_MAX: Final = 3

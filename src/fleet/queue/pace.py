@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 
 NAMESPACE_BYTES_PER_SECOND: Final = 16 * MIB
 PROCESS_BYTES_PER_SECOND: Final = 32 * MIB

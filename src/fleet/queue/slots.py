@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
-from fleet.model.operation import OperationGroup
+from fleet.model.operations.operation import OperationGroup
 
 OVERBOOKING: Final = 2
 BEGUN_PER_GROUP: Final = 4  # times `slots`

@@ -14,7 +14,7 @@ from typing import Final
 
 from fleet.backoff import Backoff
 from fleet.model.errors import FleetError, QueueUnavailable
-from fleet.model.operation import OperationGroup
+from fleet.model.operations.operation import OperationGroup
 from fleet.queue.jobs import NOTICE, Inbox
 from fleet.queue.slots import UNKNOWN, Delivery, Phase, Slots
 from fleet.telemetry import get_logger, logged_errors

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from typing import Final
 
-from fleet.model.resources import amount_text
+from fleet.model.capacity.resources import amount_text
 from fleet.placement.explain.ruled_out import listed, predicate, stage_words
 
 _TENANT_CODE: Final = re.compile(r"\b[a-z]+(?:_[a-z]+)+; (?=0 of \d|the |node )")

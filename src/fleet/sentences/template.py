@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from fleet.model.pause_causes import pause_cause
+from fleet.model.power.pause_causes import pause_cause
 from fleet.sentences import values
 from fleet.sentences.plain_words import summary_in_words
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from fleet.model.resources import noun_of
+from fleet.model.capacity.resources import noun_of
 from fleet.placement.explain.ruled_out import listed
 
 NAMES_SHOWN: Final = 8

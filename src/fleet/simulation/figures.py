@@ -8,9 +8,9 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model import capacity
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, free_units
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, Limits
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, Limits
+from fleet.model.hardware.gpu_inventory import GpuInventory, GpuRequest, free_units
 from fleet.placement.columns import UNLIMITED
 from fleet.simulation.ledger import Allocation, MemoryRow
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape

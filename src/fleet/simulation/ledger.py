@@ -5,14 +5,14 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final
 
-from fleet.model import capacity
-from fleet.model.admission import Admitted, Busy, Refused, Stage
-from fleet.model.decision import Decision
-from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, choose
-from fleet.model.node import CapacityRow, NodeRecord
+from fleet.model.capacity import capacity
+from fleet.model.capacity.admission import Admitted, Busy, Refused, Stage
+from fleet.model.capacity.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
+from fleet.model.hardware.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, choose
+from fleet.model.nodes.figures import measured_of
+from fleet.model.nodes.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide_on
 from fleet.placement.stage import uses_mix

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from fleet.model.admission import Admitted, Busy
+from fleet.model.capacity.admission import Admitted, Busy
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
 from fleet.placement.stage import shuffle_window
 from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, Refresh, Walk
 from fleet.simulation.driver import LoadDriver, RefusedTask

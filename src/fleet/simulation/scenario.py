@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.placement.seeded_random import SEED_MAX, name_hash, natural_log, uniforms
 
 SECOND_US: Final = 1_000_000

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 
 
 def percent(part: float, whole: float | None) -> float | None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
 
 _ROOT_UID: Final = 0
 _FLOCK: Final = struct.Struct("hhqqi4x")  # type, whence, start, length, pid

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
-from fleet.model.driver_errors import HypervisorError, refused
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import HypervisorError, refused
 
 _FOLDER_MODE: Final = 0o711  # QEMU runs as another user
 

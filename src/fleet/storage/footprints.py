@@ -7,9 +7,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import refused
-from fleet.model.leftovers import Footprint, is_undeletable
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import refused
+from fleet.model.storage.leftovers import Footprint, is_undeletable
 from fleet.storage.files import files_in
 
 CHANGED: Final = "its files have changed since they were listed"

@@ -7,8 +7,8 @@ from pathlib import Path
 from uuid import uuid4
 
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.driver_errors import file_errors
-from fleet.model.leftovers import AsideReason
+from fleet.model.domains.driver_errors import file_errors
+from fleet.model.storage.leftovers import AsideReason
 from fleet.storage.home import GuestHome
 from fleet.storage.listings import shared_listings
 from fleet.storage.markers import Markers

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from fleet.model.driver_errors import file_errors, raise_if_cancelled, unfit_request
-from fleet.model.progress import Cancelled
+from fleet.model.domains.driver_errors import file_errors, raise_if_cancelled, unfit_request
+from fleet.model.operations.progress import Cancelled
 
 
 @dataclass(frozen=True, slots=True)

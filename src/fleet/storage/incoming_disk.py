@@ -9,11 +9,11 @@ from typing import Final
 from fleet.disk_stream.chain import Block, StoredDisk
 from fleet.disk_stream.stored_file import DamagedDisk, FileCursor, HashingReader, StoredFile
 from fleet.disk_stream.sums import BLOCK_BYTES, ZERO_BLOCK
+from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, unfit_request
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, unfit_request
 from fleet.model.image import ImageFormat
-from fleet.model.progress import Cancelled, Progress, ProgressReport
-from fleet.model.units import GIB
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.formats.image_file import BadImage, read_facts
 from fleet.storage.formats.qcow2 import with_tables
 

@@ -9,7 +9,7 @@ import json
 import socket
 from pathlib import Path
 
-from fleet.model.leftovers import AsideReason
+from fleet.model.storage.leftovers import AsideReason
 
 
 def write_note(pool: Path, uuid: str, disk: Path) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import HypervisorError, file_errors, refused
+from fleet.model.domains.driver_errors import HypervisorError, file_errors, refused
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 

@@ -23,13 +23,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from fleet.disk_stream.chain import Block
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, unfit_request
-from fleet.model.findings import Finding
-from fleet.model.leftovers import PoolEntry, PoolPage
-from fleet.model.progress import Cancelled, Progress, never, no_progress
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, unfit_request
+from fleet.model.nodes.findings import Finding
+from fleet.model.operations.progress import Cancelled, Progress, never, no_progress
+from fleet.model.storage.leftovers import PoolEntry, PoolPage
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.files import is_present
 from fleet.storage.formats.qemu_img import Watch
 from fleet.storage.home import TPM_STATE, VARIABLES

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Self
 
 from fleet.config import Settings
+from fleet.model.base.units import GIB
+from fleet.model.config.machine_config import NodeKeys
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.machine_config import NodeKeys
-from fleet.model.pool_setting import Location, PoolLocation, RbdLocation
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.storage.pool_setting import Location, PoolLocation, RbdLocation
 from fleet.storage.blocklist import Blocklist
 from fleet.storage.directory.folders import PoolFolders, PoolMarker
 from fleet.storage.directory.pool import DirectoryPool

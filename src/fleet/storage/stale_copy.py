@@ -4,8 +4,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from uuid import uuid4
 
-from fleet.model.disk_move import stale_suffix
-from fleet.model.leftovers import AsideReason
+from fleet.model.storage.disk_move import stale_suffix
+from fleet.model.storage.leftovers import AsideReason
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import Aside, GuestVolumes
 

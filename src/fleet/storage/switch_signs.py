@@ -1,6 +1,6 @@
 """What a pool shows other nodes of the switch to a moved disk (ADR 48). The functions raise OSError."""
 
-from fleet.model.disk_move import SwitchSigns
+from fleet.model.storage.disk_move import SwitchSigns
 from fleet.storage.listings import shared_listings
 from fleet.storage.markers import SWITCHED
 from fleet.storage.pool import GuestVolumes

@@ -13,7 +13,7 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import file_errors
+from fleet.model.domains.driver_errors import file_errors
 from fleet.storage.files import files_in
 from fleet.storage.guests import GuestStorage
 from fleet.storage.markers import marker_key

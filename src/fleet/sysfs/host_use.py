@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.device_file import ADDRESS
+from fleet.model.hardware.device_file import ADDRESS
 from fleet.sysfs import ROOT
 from fleet.sysfs.files import entries_of, target_of, text_of
 

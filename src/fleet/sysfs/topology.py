@@ -6,8 +6,8 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from fleet.model.cpu_list import parse_cpu_list
-from fleet.model.hardware import Core
+from fleet.model.hardware.cpu_list import parse_cpu_list
+from fleet.model.hardware.hardware import Core
 from fleet.sysfs.files import text_of
 
 CPUS: Final = "sys/devices/system/cpu"

@@ -13,10 +13,10 @@ from tf.types import List, Map, TfType
 from tf.utils import Diagnostics
 
 from fleet.client import Client, Image, Instance, Node, NotFound
-from fleet.model.arch import parse_arch
+from fleet.model.base.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
 from fleet.model.input_errors import invalid, shown
-from fleet.model.node import NodeState, Scheduling
+from fleet.model.nodes.node import NodeState, Scheduling
 from fleet.model.spelling import did_you_mean, suggestion
 from fleet.names import SYSTEM
 from fleet.terraform import data_disks

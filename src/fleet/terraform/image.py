@@ -8,7 +8,7 @@ from tf.types import Unknown
 
 from fleet.client import Conflict, Image, NotFound
 from fleet.client.images import file_sha256, is_url
-from fleet.model.arch import parse_arch
+from fleet.model.base.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.terraform.attributes import NUMBER, TEXT, Argument, Change, State, is_known, output

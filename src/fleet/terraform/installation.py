@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 import fleet
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
 
 SOURCE: Final = "localhost/fleet/fleet"
 IMPLIED_FOLDER: Final = Path("~/.terraform.d/plugins")  # both programs search it unless they are configured otherwise

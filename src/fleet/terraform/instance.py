@@ -25,8 +25,8 @@ from fleet.model.custom_resources import without_zeros
 from fleet.model.disks import ROOT
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.input_errors import refusal_of
+from fleet.model.instances.sizes import Size
 from fleet.model.request import InstanceRequest, PlacementRequest
-from fleet.model.sizes import Size
 from fleet.model.virtual_hardware import changed_drives
 from fleet.names import SYSTEM
 from fleet.terraform import data_disks, instance_arguments, interfaces, protection, virtual_hardware

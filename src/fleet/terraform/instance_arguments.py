@@ -8,21 +8,21 @@ from typing import Any, Final
 import pydantic
 from tf.types import Map, Set, TfType, Unknown
 
-from fleet.model.affinity import parse_affinity
-from fleet.model.arch import parse_arch
+from fleet.model.base.arch import parse_arch
 from fleet.model.body_problems import problems_of
 from fleet.model.custom_resources import without_zeros
-from fleet.model.disk_snapshot import KEEP_DEFAULT
-from fleet.model.fixed_addresses import FixedAddresses
-from fleet.model.gpu import parse_kind, parse_profile
 from fleet.model.guest import parse_user_data, user_data_digest
+from fleet.model.hardware.gpu import parse_kind, parse_profile
 from fleet.model.input_errors import invalid, refusal_of
+from fleet.model.instances.sizes import Size
+from fleet.model.instances.ssh_key import key_entries, parse_ssh_key
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.networks.fixed_addresses import FixedAddresses
 from fleet.model.rate_limits import RateLimits
 from fleet.model.request import InstanceRequest
-from fleet.model.rules import parse_rules, trim_tags
-from fleet.model.sizes import Size
-from fleet.model.ssh_key import key_entries, parse_ssh_key
-from fleet.model.update import InstanceUpdate
+from fleet.model.scheduling.affinity import parse_affinity
+from fleet.model.scheduling.rules import parse_rules, trim_tags
+from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
 from fleet.terraform import data_disks, interfaces, virtual_hardware
 from fleet.terraform.attributes import (
     BOOLEAN,

@@ -36,7 +36,7 @@ from fleet.ledger.db.migrate import current, migrate
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
-from fleet.model.sample import GOOD_PROBES_TO_RECOVER
+from fleet.model.nodes.sample import GOOD_PROBES_TO_RECOVER
 from fleet.queue.connection import connect, ping
 from fleet.services.notifications import sending
 from fleet.trial import simulated_provider

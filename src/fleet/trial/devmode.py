@@ -15,7 +15,7 @@ from fleet.cli.outcome import Unexpected
 from fleet.cli.output import console, echo
 from fleet.client import ClientError
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.trial_node import TRIAL_LABELS
+from fleet.model.nodes.trial_node import TRIAL_LABELS
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 

@@ -4,7 +4,7 @@ from decimal import Decimal
 
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from tests.compat.scenario.driver import SMALL, Scenario
 from tests.compat.scenario.equipment import POOLS
 from tests.support.api.served import METRICS

@@ -1,6 +1,6 @@
 """What keeps a fleet healthy: fencing, the relief of pressure, and back-tests."""
 
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 from fleet.release import RELEASE
 from tests.compat.scenario.driver import DAY_SECONDS, DEAD_SECONDS, Scenario, wait_for
 from tests.support.api.served import METRICS, As

@@ -13,8 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import leases
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.load import NodeLoad
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.load import NodeLoad
 from fleet.services.monitoring.metric_catalogue import GUEST_GAUGES, GUESTS_TRUNCATED, REPLICATION_GAUGES
 from fleet.services.monitoring.rule_check import store_count
 from tests.support.api.served import As, Served, served_on

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fleet.client import Client
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.trial.control_plane import command_path
 from tests.benchmarks.guests import BOOT_SECTOR
 from tests.faults.cluster import Cluster

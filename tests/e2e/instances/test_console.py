@@ -16,8 +16,8 @@ from fleet.agent.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.model.console_log import ConsolePart
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.queue.connection import connect
 from fleet.queue.questions import answer_questions
 from tests.servers import wait_until

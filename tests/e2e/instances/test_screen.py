@@ -15,9 +15,9 @@ from websockets.exceptions import ConnectionClosed
 
 from fleet.agent import attach
 from fleet.cli.vnc_login import WRONG_PASSWORDS_MAX, response_to
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.screen_limits import OPEN_SCREEN_SECONDS
+from fleet.model.console.display import NoScreen
+from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.queue.console import SCREEN_OUTPUT_WINDOW_BYTES, ConsoleChannel
 from fleet.services.operations.node.attach import SCREENS_OF_NAMESPACE_MAX
 from fleet.time_limit import in_thread

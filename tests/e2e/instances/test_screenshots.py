@@ -14,10 +14,10 @@ import pytest
 from fleet.client import ApiError, Client
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.keyboard import key_presses
-from fleet.model.screen_limits import PNG_END, PNG_SIGNATURE
+from fleet.model.console.display import NoScreen
+from fleet.model.console.keyboard import key_presses
+from fleet.model.console.screen_limits import PNG_END, PNG_SIGNATURE
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.queue.connection import connect
 from tests.servers import RedisServer, wait_until
 from tests.support.api.served import As, Served, assert_problem

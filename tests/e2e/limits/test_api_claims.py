@@ -12,7 +12,7 @@ from sqlalchemy import text
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
 from tests.e2e.limits.claim_requests import claims_of, give_back, path
 from tests.servers import wait_until
 from tests.support.api.served import As, Names, Served, assert_problem

@@ -10,8 +10,8 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.hardware import CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
-from fleet.model.sample import HUGE_PAGES_MB, SampleIn
+from fleet.model.hardware.hardware import CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
+from fleet.model.nodes.sample import HUGE_PAGES_MB, SampleIn
 from fleet.services.monitoring import node_metrics
 from tests.support.api.served import METRICS, As, Fleet, Names, Served, served_on
 from tests.support.programs.browser import open_page

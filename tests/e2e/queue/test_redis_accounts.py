@@ -12,7 +12,7 @@ import redis
 from rq import Queue
 
 from fleet.agent.questions import answer_question
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import QueueUnavailable, WorkerUnavailable
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect, ping

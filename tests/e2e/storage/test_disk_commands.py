@@ -10,7 +10,7 @@ import pytest
 
 from fleet.client import Client, Operation
 from fleet.client.instances import Operations
-from fleet.model.operation import NEXT_START
+from fleet.model.operations.operation import NEXT_START
 from tests.servers import free_port
 from tests.support.api.served import Fleet, Names
 from tests.support.programs.browser import open_page

@@ -12,7 +12,7 @@ import pytest
 from fleet.client import Client
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.storage.formats.image_file import read_facts

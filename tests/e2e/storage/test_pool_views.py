@@ -9,7 +9,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.monitoring import node_metrics
 from tests.support.api.served import METRICS, As, Fleet, Served, served_on
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from tests.hypervisor.conftest import host_packages, qemu_img
 from tests.servers import wait_until
 from tests.support.api.served import Fleet

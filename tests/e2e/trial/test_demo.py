@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from fleet.client import Client
-from fleet.model.trial_node import NO_REAL_GUEST
+from fleet.model.nodes.trial_node import NO_REAL_GUEST
 from fleet.trial.control_plane import this_machine_name
 from tests.hypervisor.conftest import host_packages
 from tests.servers import free_port, wait_until

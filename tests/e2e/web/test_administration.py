@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.config_groups import CLUSTER_GROUPS
+from fleet.model.config.config_groups import CLUSTER_GROUPS
 from tests.e2e.web.steps import MARKUP, reserve
 from tests.support.api.served import As, Names, Served
 from tests.support.programs.browser import Page

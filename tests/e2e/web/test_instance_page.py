@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from fleet.model.sizes import Size, live_size
+from fleet.model.instances.sizes import Size, live_size
 from tests.e2e.web.steps import MARKUP, in_module, reserve, sign_in_to_new_namespace
 from tests.support.api.served import As, Names, Served
 from tests.support.programs.browser import Page

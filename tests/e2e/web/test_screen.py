@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.model.keyboard import TYPING_SECONDS_MAX
+from fleet.model.console.keyboard import TYPING_SECONDS_MAX
 from tests.e2e.web.steps import in_module
 from tests.hypervisor.conftest import host_packages, hosts_folder
 from tests.provision import GRUB_CDROM, NOVNC, required

@@ -13,11 +13,11 @@ from fleet.agent import preflight
 from fleet.agent.dispatch import carry_out
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
-from fleet.model.node import Scheduling
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.creation import create
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.held_operation import HeldOperation

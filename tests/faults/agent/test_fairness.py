@@ -9,7 +9,7 @@ from fleet.ledger.records import images
 from fleet.ledger.records.access import namespaces
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.queue.acl import node_rules
 from fleet.services.operations.creation.create import create_instance

@@ -11,13 +11,13 @@ from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
-from fleet.model.abilities import Abilities
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.guest import user_data_digest
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine import held_operation
 from fleet.services.operations.power.power import change_power
 from tests.support.ledger import fleet_setup

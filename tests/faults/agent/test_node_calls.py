@@ -24,14 +24,14 @@ from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.ledger.records import events, operations
-from fleet.model.abilities import Abilities
-from fleet.model.domain import MigrationEndpoint, StopCause
+from fleet.model.domains.domain import MigrationEndpoint, StopCause
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, Forbidden, InvalidRequest, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
+from fleet.model.instances.sizes import GuestSizes, Size
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.rescue import Rescue
-from fleet.model.sizes import GuestSizes, Size
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.operations.operation import LeasedOperation, WorkResult
+from fleet.model.power.rescue import Rescue
 from fleet.release import RELEASE
 from fleet.services.access.authentication import Authenticator, Caller
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins

@@ -6,15 +6,15 @@ import pytest
 
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
-from fleet.model.abilities import Abilities
-from fleet.model.domain import MigrationEndpoint
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import InvalidRequest
-from fleet.model.figures import FIGURE_MAX
-from fleet.model.guest_info import GuestInfo
+from fleet.model.instances.sizes import GuestSizes, Size
 from fleet.model.lifecycle import InstanceState
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.figures import FIGURE_MAX
+from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import CPUS_MAX
-from fleet.model.sample import SampleIn
-from fleet.model.sizes import GuestSizes, Size
 from fleet.queue.acl import node_rules
 from fleet.services.audit import domain_audit
 from fleet.services.inventory import sample_calls

@@ -8,12 +8,12 @@ import pytest
 from fleet.ledger.checks import halted_guests
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.pool_setting import PoolLocation
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.pool_setting import PoolLocation
 from fleet.services.inventory import nodes, sample_calls
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power

@@ -17,13 +17,13 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.measure import Paths, Reservations, ThisMachine
-from fleet.model.abilities import Abilities
-from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import ApiUnavailable
-from fleet.model.guest_info import GuestInfo
+from fleet.model.instances.sizes import Size
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.sizes import Size
+from fleet.model.nodes.abilities import Abilities
 from fleet.queue.jobs import NOTICE
 from fleet.services.access.authentication import Caller
 from fleet.services.audit.adopt import adopt

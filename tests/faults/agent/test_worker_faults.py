@@ -14,8 +14,8 @@ from fleet.ledger.nodes import node_names, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
-from fleet.model.node import Scheduling
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine import held_operation
 from tests.servers import wait_until

@@ -9,7 +9,7 @@ import pytest
 
 from fleet.ledger.records import events
 from fleet.model.lifecycle import InstanceState, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.queue import connection
 from fleet.queue.connection import connect, eviction
 from fleet.services.base.wake import record_eviction

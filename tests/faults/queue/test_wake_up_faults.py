@@ -12,7 +12,7 @@ from rq.registry import StartedJobRegistry, clean_registries
 from fleet.agent.dispatch import carry_out
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import InstanceState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.queue.jobs import WAKE_SECONDS, WakeUp, queue_key, queue_name
 from fleet.queue.worker import Worker
 from tests.servers import wait_until

@@ -11,13 +11,13 @@ import pytest
 
 from fleet.ledger.records import images, operations
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import LeftoverOrigin
 from fleet.model.lifecycle import OperationKind
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import MIB
+from fleet.model.storage.leftovers import LeftoverOrigin
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.audit import domain_audit, domain_repairs
 from fleet.services.leftovers import catalogue
 from fleet.services.operations.deletion.delete import delete_instance

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from tests.libvirt_node import NODE, WORK_SECONDS_MAX, joined_node, libvirt_node
 from tests.servers import wait_until
 from tests.support.guests.numbered_blocks import NumberedBlocks

@@ -6,9 +6,9 @@ from unittest.mock import patch
 import pytest
 
 from fleet.agent.block_watch import BlockWatch
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.pool_setting import RbdLocation
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.storage.pool_setting import RbdLocation
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.snapshot_files import put_disk_image

@@ -10,7 +10,7 @@ import pytest
 
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.trial.control_plane import command_path
 from tests.faults.cluster import DESTINATION, NODES, SOURCE, Cluster
 from tests.faults.scenarios import SMALL

@@ -7,11 +7,11 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.ledger.records import images
+from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import MIB
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.operations.disks.disk_move_requests import move_disk
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import marked_pool

@@ -6,9 +6,9 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.ledger.records import images
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.revival.revival import Order, follow, revive_guests
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.snapshot_files import put_disk_image

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from tests.libvirt_node import LibvirtNode, libvirt_node
 from tests.support.guests.data_guest import IMAGE, data_blocks, register_image, write_raw
 

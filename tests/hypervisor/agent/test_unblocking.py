@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.agent.unblocking import Unblocker
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.pool_setting import RbdLocation
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.storage.pool_setting import RbdLocation
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.snapshot_files import put_disk_image

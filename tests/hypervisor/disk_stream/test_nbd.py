@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.disk_stream.nbd import Extent, NbdClient, NbdError
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from tests.servers import wait_until
 
 

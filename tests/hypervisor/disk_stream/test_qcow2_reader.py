@@ -8,7 +8,7 @@ import pytest
 
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from tests.support.storage.stored_disks import stored_file
 
 pytestmark = pytest.mark.usefixtures("qemu_img")

@@ -10,7 +10,7 @@ import pytest
 
 from fleet.disk_stream.qcow2_writer import REFCOUNTS_PER_BLOCK, TABLE_ENTRIES, Qcow2Writer
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 
 pytestmark = pytest.mark.usefixtures("qemu_img")
 

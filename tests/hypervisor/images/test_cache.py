@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.progress import ProgressReport, no_progress
+from fleet.model.operations.progress import ProgressReport, no_progress
 from tests.hypervisor.image_files import Files, bzimage, digest, qcow2, serving
 from tests.servers import wait_until
 

@@ -15,10 +15,10 @@ import pytest
 
 from fleet.hypervisor.libvirt import domain_list
 from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, LibvirtConnection, LibvirtLane, destroy
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.progress import never, no_progress
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.operations.progress import never, no_progress
 from fleet.time_limit import in_thread
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until

@@ -1,7 +1,7 @@
 """fleet's tables agree with the constants of libvirt's own Python module."""
 
 from fleet.hypervisor.libvirt.domain_states import STOP_CAUSES, domain_state, pause_reason
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from tests.hypervisor.libvirt_driver import load_binding
 
 

@@ -18,9 +18,9 @@ from fleet.config import ConfigError, Settings, load_settings
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.host import read_host
-from fleet.model.domain import DomainState, sum_domains
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState, sum_domains
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.time_limit import TimeLimit
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until

@@ -13,11 +13,11 @@ import pytest
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.disks.snapshot import SOCKETS_FOLDER
 from fleet.model.disks import Disk
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import unprivileged_worker
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_firmware, put_tiny

@@ -15,16 +15,16 @@ from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.ledger.records import images
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.operation import WorkResult
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB, MIB
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import never, no_progress
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.uefi.variable_store import has_keys

@@ -17,9 +17,9 @@ from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.guest.console_log import FILES
-from fleet.model.domain import DomainRecord, DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainRecord, DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest, raw, serving

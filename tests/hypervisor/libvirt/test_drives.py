@@ -11,11 +11,11 @@ from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.boot import from_cdrom
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.disks import ROOT, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware, ImageFormat
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import SECONDS_MAX, Node
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver, put_firmware, put_tiny, remove_domains

@@ -6,9 +6,9 @@ import pytest
 
 from fleet.hypervisor.libvirt import creation, launch
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
-from fleet.model import power_limits
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.power import power_limits
 from fleet.time_limit import in_thread
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, state

@@ -15,11 +15,11 @@ from fleet.hypervisor.libvirt import creation as guest_creation
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.progress import ProgressReport, no_progress
-from fleet.model.sizes import Size
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import ProgressReport, no_progress
 from fleet.time_limit import in_thread
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import TinyImage

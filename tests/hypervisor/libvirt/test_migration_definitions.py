@@ -11,7 +11,7 @@ from fleet.hypervisor.libvirt import creation, host
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.model.disks import ROOT, Disk
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.directory import volumes
 from tests.hypervisor import host_pair
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver

@@ -9,8 +9,8 @@ from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.migration import UNLIMITED_MB
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, page_of
 from tests.hypervisor.libvirt_driver import open_driver, put_tiny

@@ -12,10 +12,10 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.ledger.records import operations
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.operation import WorkResult
-from fleet.model.progress import no_progress
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import no_progress
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.storage.markers import marker_key
 from tests.hypervisor import libvirt_rig

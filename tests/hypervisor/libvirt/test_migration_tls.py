@@ -17,8 +17,8 @@ from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt import pki
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, put_tiny

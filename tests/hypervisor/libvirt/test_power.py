@@ -11,9 +11,9 @@ from fleet.agent.panic_watch import PanicWatch
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest.pause import paused
-from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.progress import never, no_progress
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID
 from tests.hypervisor.libvirt_driver import put_tiny

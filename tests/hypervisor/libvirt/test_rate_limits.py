@@ -8,9 +8,9 @@ from uuid import uuid4
 import pytest
 
 from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, MigrationSpec
+from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.progress import never, no_progress
-from fleet.model.units import MIB
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny

@@ -12,9 +12,9 @@ from fleet.hypervisor.libvirt import resizing
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.resizing import SPARE_MB, balloon_size
 from fleet.hypervisor.libvirt.xml.domain import set_size
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.image import ImageFormat
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import marked_pool, open_driver

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.files import files_in, is_present
 from fleet.storage.pools import volumes_in
 from tests.hypervisor.host_pair import GUEST

@@ -11,7 +11,7 @@ from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records import events
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
-from fleet.model.storage_pools import PoolSample, pools_in
+from fleet.model.storage.storage_pools import PoolSample, pools_in
 from fleet.services.audit import domain_audit
 from fleet.services.inventory import nodes
 from fleet.services.operations.creation.create import create_instance

@@ -14,9 +14,9 @@ from fleet.hypervisor.contract import DiskSource, MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT, Disk
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.directory.folders import MARKER_FILE
 from fleet.storage.formats.qcow2 import Qcow2Header, Qcow2Tables
 from fleet.storage.swap import DiskSwap

@@ -7,8 +7,8 @@ import pytest
 
 from fleet.agent.block_watch import BlockWatch
 from fleet.agent.guests import GuestWatcher
-from fleet.model.domain import StopCause
-from fleet.model.driver_errors import refused
+from fleet.model.domains.domain import StopCause
+from fleet.model.domains.driver_errors import refused
 from tests.support.rigs.block_setup import BlockSite
 
 

@@ -9,7 +9,7 @@ from fleet.agent.full_pools import RETRY_SECONDS
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import blocks
-from fleet.model.domain import DomainState, PauseReason
+from fleet.model.domains.domain import DomainState, PauseReason
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from tests.support.rigs.block_setup import BlockSite
 

@@ -29,13 +29,13 @@ from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, This
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
-from fleet.model.domain import Domain, DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide

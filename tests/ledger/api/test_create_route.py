@@ -5,7 +5,7 @@ import json
 import pytest
 
 from fleet.ledger.records.access import namespaces
-from fleet.model.guest_warnings import QUICK_CHARACTERS_MAX
+from fleet.model.instances.guest_warnings import QUICK_CHARACTERS_MAX
 from tests.support.api.api_client import TOKEN, client_for
 from tests.support.services import placement_setup
 

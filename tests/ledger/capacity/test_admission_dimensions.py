@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Refused, Stage
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.admission import Refused, Stage
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.ledger.fleet_setup import PLENTY, ask

@@ -15,10 +15,10 @@ from fleet.ledger.capacity import charges, release
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_rows, samples
 from fleet.ledger.plan import Plan
-from fleet.model.admission import Admitted, Busy, Refused
+from fleet.model.capacity.admission import Admitted, Busy, Refused
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NodeNotFound
-from fleet.model.resources import Amounts
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from tests.support.databases.row_locks import Other, open_transaction
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from tests.support.ledger import fleet_setup
 
 OVER_CLAIM = "placement admitted over namespace capacity claim"

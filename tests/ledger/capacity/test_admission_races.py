@@ -12,7 +12,7 @@ import pytest
 
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted, Refused
+from fleet.model.capacity.admission import Admitted, Refused
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.ledger.fleet_setup import ask

@@ -17,11 +17,11 @@ from fleet.ledger.records import events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instance_queries import sleepy
-from fleet.model.admission import Admitted, AlreadyPlaced, Stage
-from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Stage
+from fleet.model.capacity.resources import Amounts
+from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
+from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.sample import SampleIn
 from tests.support.ledger import claim_setup, fleet_setup, gpu_setup
 from tests.support.ledger.fleet_setup import NAMESPACE, admit, admitted
 from tests.support.scale.sizes import sized

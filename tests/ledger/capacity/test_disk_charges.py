@@ -13,13 +13,13 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.admission import Admitted, Stage
+from fleet.model.capacity.admission import Admitted, Stage
 from fleet.model.disks import Disk
-from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PciDevice
+from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PciDevice
+from fleet.model.instances.sizes import GuestSizes
+from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import InstanceRequest
-from fleet.model.sample import SampleIn
-from fleet.model.sizes import GuestSizes
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.storage_pools import PoolSample
 from tests.support.ledger import fleet_setup
 
 LOCAL = PoolSample(total_gb=130, free_gb=120, foreign_gb=10, reservation_gb=20)

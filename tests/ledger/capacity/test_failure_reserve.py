@@ -14,9 +14,9 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.admission import Admitted, Stage
+from fleet.model.capacity.admission import Admitted, Stage
+from fleet.model.capacity.resources import DIMENSIONS, Amounts
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import DIMENSIONS, Amounts
 from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import explain
 from fleet.services.explaining.shape_capacity import capacity

@@ -15,9 +15,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused, Stage
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.hardware.gpu_report import ReportedUnit
 from tests.support.ledger import fleet_setup, gpu_setup
 from tests.support.ledger.gpu_setup import ask, card, slice_of
 

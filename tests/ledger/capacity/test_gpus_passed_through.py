@@ -9,11 +9,11 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_sums
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Refused
-from fleet.model.gpu_inventory import GpuRequest, uuids_of
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.capacity.admission import Refused
+from fleet.model.capacity.stock import Stock
+from fleet.model.hardware.gpu_inventory import GpuRequest, uuids_of
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit
 from fleet.model.request import InstanceRequest
-from fleet.model.stock import Stock
 from fleet.placement.formats.document import inventory_form, inventory_of
 from fleet.placement.gpus import GpuTable
 from fleet.services.operations.creation.create import Created, create_instance

@@ -12,8 +12,8 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.admission import AdmissionOutcome, Admitted, Refused, Stage
-from fleet.model.gpu_inventory import choose
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, Refused, Stage
+from fleet.model.hardware.gpu_inventory import choose
 from tests.support.ledger import fleet_setup, gpu_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.ledger.gpu_setup import ask, card, slice_of

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted, AlreadyPlaced, Busy
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Busy
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.hardware.gpu_report import ReportedUnit
 from tests.support.databases.error_injection import Injector, error, lost
 from tests.support.ledger import fleet_setup, gpu_setup
 from tests.support.ledger.charge_requests import NodeAsk

@@ -11,8 +11,8 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted, Refused, Stage
-from fleet.model.supply import Holding, Need, Supply
+from fleet.model.capacity.admission import Admitted, Refused, Stage
+from fleet.model.capacity.supply import Holding, Need, Supply
 from fleet.placement import stocks
 from fleet.placement.formats import record
 from tests.support.ledger import fleet_setup, supply_setup

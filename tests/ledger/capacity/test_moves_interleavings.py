@@ -15,7 +15,7 @@ from fleet.ledger.capacity.release import NothingToRelease, Released
 from fleet.ledger.checks import reconcile
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import AdmissionOutcome, Admitted, Refused
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, Refused
 from tests.support.databases.row_locks import Other, open_transaction
 from tests.support.ledger import claim_setup, fleet_setup, move_setup
 from tests.support.ledger.charge_requests import NodeAsk

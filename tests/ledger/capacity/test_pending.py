@@ -7,8 +7,8 @@ import itertools
 from fleet.ledger.capacity import pending
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
-from fleet.model.admission import Charge
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import Amounts
 
 SAMPLE_AT = 1_000_000
 MOMENTS = (None, SAMPLE_AT - 1, SAMPLE_AT, SAMPLE_AT + 1)

@@ -12,8 +12,8 @@ from fleet.ledger.capacity.release import NothingToRelease, Released
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, Refused
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import Admitted, Refused
+from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.fleet_setup import PLAIN, ask
 from tests.support.races import race_runner

@@ -12,9 +12,9 @@ from fleet.ledger.checks import demand
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, Refused, Stage
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import Admitted, Refused, Stage
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import ask, grow

@@ -10,7 +10,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, Stage
+from fleet.model.capacity.admission import Admitted, Stage
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.fleet_setup import PLAIN, grow
 from tests.support.ledger.growth_setup import over, placed, to

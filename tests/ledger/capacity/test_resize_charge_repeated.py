@@ -10,7 +10,7 @@ from fleet.ledger import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
-from fleet.model.admission import Admitted, AlreadyPlaced, Busy, Refused
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Busy, Refused
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import grow
 from tests.support.ledger.growth_setup import placed, to

@@ -16,9 +16,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples, view_rows
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.control_plane.leases import LeaderLease
-from fleet.model.admission import Admitted, Refused, Stage
-from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.sample import SampleIn
+from fleet.model.capacity.admission import Admitted, Refused, Stage
+from fleet.model.hardware.gpu_inventory import GpuRequest
+from fleet.model.nodes.sample import SampleIn
 from tests.support.api.views import resources
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import PLAIN, admit, admitted, ask, assert_exact

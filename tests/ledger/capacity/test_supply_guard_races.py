@@ -10,9 +10,9 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, claim_resource_guard, holdings
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
-from fleet.model import supply
-from fleet.model.admission import Admitted
-from fleet.model.supply import Need, Supply
+from fleet.model.capacity import supply
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.supply import Need, Supply
 from tests.support.ledger import fleet_setup, supply_setup
 from tests.support.scale.sizes import sized
 

@@ -9,7 +9,7 @@ from fleet.cli import app
 from fleet.cli.commands import ctl
 from fleet.ledger.checks import address_list, duplicate_addresses, observed_domains
 from fleet.ledger.networks import addresses
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import AddressTaken
 from fleet.services.access.authentication import Caller
 from fleet.services.audit import domain_audit, ledger_rebuild

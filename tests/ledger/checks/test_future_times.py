@@ -13,10 +13,10 @@ from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.requests import group_turns
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
+from fleet.model.fencing.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LEASE_SECONDS
-from fleet.model.task import Task, TaskKind
+from fleet.model.operations.operation import LEASE_SECONDS
+from fleet.model.tasks.task import Task, TaskKind
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 

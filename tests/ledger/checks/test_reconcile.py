@@ -19,8 +19,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
-from fleet.model.admission import Admitted
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.admission import Admitted
+from fleet.model.config.cluster_config import ClusterConfig
 from tests.servers import wait_until
 from tests.support.databases import time_travel
 from tests.support.databases.row_locks import open_transaction

@@ -17,7 +17,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history import decisions, usage
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.services.operations.creation.create import Created
 from tests.support.databases import time_travel
 from tests.support.databases.row_locks import Other, open_transaction

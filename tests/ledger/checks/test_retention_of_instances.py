@@ -4,7 +4,7 @@ import pytest
 
 from fleet.ledger.checks import observed_domains, retention
 from fleet.ledger.records import events, instances
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import execute
 from tests.support.services import placement_setup

@@ -15,7 +15,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.db import schema
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import InvariantViolation
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger import claim_setup, fleet_setup

@@ -7,7 +7,7 @@ import pytest
 from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.model.admission import Admitted, Refused, Stage
+from fleet.model.capacity.admission import Admitted, Refused, Stage
 from tests.support.databases.row_locks import Other, open_transaction
 from tests.support.ledger import claim_setup, fleet_setup, move_setup
 from tests.support.ledger.fleet_setup import NAMESPACE, ask

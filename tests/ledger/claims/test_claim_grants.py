@@ -11,8 +11,8 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
-from fleet.model.admission import Admitted
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.claim_setup import code, grant, granted
 from tests.support.ledger.fleet_setup import NAMESPACE, ask

@@ -16,7 +16,7 @@ from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.claim_setup import code

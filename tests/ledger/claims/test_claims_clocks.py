@@ -26,8 +26,8 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
+from fleet.model.capacity.admission import Admitted
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer, wait_until
 from tests.support.databases.ledgers import empty

@@ -23,8 +23,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import ClaimDeleteFailed, Conflict, DatabaseUnavailable, InvariantViolation
-from fleet.model.resources import Amounts
 from fleet.queue.jobs import WakeUps
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.servers import free_port

@@ -17,8 +17,8 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
-from fleet.model.admission import Admitted, Refused
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.capacity.admission import Admitted, Refused
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import ask
 from tests.support.scale.sizes import sized

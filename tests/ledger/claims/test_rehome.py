@@ -8,7 +8,7 @@ from fleet.ledger.checks import reconcile
 from fleet.ledger.claims import rehome
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from tests.support.databases.row_locks import Other, open_transaction
 from tests.support.ledger import claim_setup, fleet_setup
 

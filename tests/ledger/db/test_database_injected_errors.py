@@ -19,7 +19,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history import decisions
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer, wait_until
 from tests.support.databases.error_injection import Injector, error, lost

@@ -22,7 +22,7 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations.versions import r0009_done_by
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from tests.compat import baseline_files, sql_script
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.databases.reflected_schema import reflected

@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import InvariantViolation
 from tests.servers import MariaDBServer
 from tests.support.databases.mixed_queries import work_mixed

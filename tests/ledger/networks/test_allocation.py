@@ -10,10 +10,10 @@ from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import addresses, allocation, changes
 from fleet.ledger.records.access import namespaces
-from fleet.model.cluster_network import RangeRoom
 from fleet.model.errors import AddressTaken, Conflict, Forbidden
-from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import explain

@@ -3,9 +3,9 @@
 import pytest
 
 from fleet.ledger.networks import addresses, allocation, changes, records
-from fleet.model.cluster_network import RangeRoom
 from fleet.model.errors import Conflict
-from fleet.model.interfaces import interfaces_of
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.shape_capacity import capacity
 from tests.support.ledger import fleet_setup

@@ -7,7 +7,7 @@ from fleet.ledger.networks import addresses, allocation, changes, former_address
 from fleet.ledger.records import operations
 from fleet.model.errors import AddressTaken
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import KEEP_DISKS
+from fleet.model.operations.operation import KEEP_DISKS
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.retry import retry
 from tests.support.databases import time_travel

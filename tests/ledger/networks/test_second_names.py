@@ -6,8 +6,8 @@ from fleet.ledger.networks import changes, records
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import Conflict, Forbidden
+from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import Reason
-from fleet.model.sample import SampleIn
 from fleet.services.access import networks
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining.explain import explain_again

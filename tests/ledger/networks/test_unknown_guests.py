@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.checks import observed_domains
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Conflict
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.audit.after_backup import discard_open_work

@@ -4,8 +4,8 @@ from dataclasses import asdict
 
 from fleet.api.routers.nodes import WorkerAnswer
 from fleet.ledger.nodes import abilities, node_registry
-from fleet.model.abilities import Abilities
-from fleet.model.domain import MigrationEndpoint
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.nodes.abilities import Abilities
 from tests.support.services.placement_setup import context, node
 
 

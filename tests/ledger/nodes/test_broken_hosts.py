@@ -6,11 +6,11 @@ from uuid import uuid4
 from fleet.ledger.checks import neglected
 from fleet.ledger.nodes import broken_hosts, node_registry, samples
 from fleet.ledger.records.task_state import tasks
-from fleet.model.broken_host import Lack, Tally, tally
-from fleet.model.node import Scheduling
-from fleet.model.storage_pools import PoolSample
-from fleet.model.task import Move, Task, TaskKind, TaskState
-from fleet.model.task_params import EvacuationDetails
+from fleet.model.nodes.node import Scheduling
+from fleet.model.storage.storage_pools import PoolSample
+from fleet.model.tasks.broken_host import Lack, Tally, tally
+from fleet.model.tasks.task import Move, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import EvacuationDetails
 from tests.support.ledger import fleet_setup
 
 

@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from fleet.ledger.nodes import fencings, node_registry, outages, samples
-from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
+from fleet.model.fencing.fencing import FenceAction, Fencing, FencingState, Power
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.model.admission import Admitted, Refused
+from fleet.model.capacity.admission import Admitted, Refused
 from fleet.model.errors import InvalidRequest
 from tests.support.ledger import fleet_setup, gpu_setup
 from tests.support.ledger.gpu_setup import ask, card, slice_of

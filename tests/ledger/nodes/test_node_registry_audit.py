@@ -14,7 +14,7 @@ from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind, OperationState
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import events_of, rows

@@ -9,7 +9,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import InvalidRequest
-from fleet.model.labels import LABELS_MAX
+from fleet.model.scheduling.labels import LABELS_MAX
 from tests.support.databases.row_locks import Other, open_transaction
 from tests.support.ledger import fleet_setup
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, view_rows
-from fleet.model.node import Offer
+from fleet.model.nodes.node import Offer
 from tests.support.ledger import fleet_setup
 
 ABILITIES = {"version": "9.0.0", "networks": ["lan"], "machines": ["pc-q35-7.2"], "cpu_models": ["EPYC"]}

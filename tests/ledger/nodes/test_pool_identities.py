@@ -10,9 +10,9 @@ import pytest
 from fleet.ledger.capacity import holdings
 from fleet.ledger.nodes import node_registry, pool_identities, samples, supplies
 from fleet.ledger.plan import GuardRefused
-from fleet.model.sample import SampleIn
-from fleet.model.storage_pools import PoolSample, pools_in
-from fleet.model.supply import NO_NODE, Need
+from fleet.model.capacity.supply import NO_NODE, Need
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.storage.storage_pools import PoolSample, pools_in
 from fleet.services.operations.creation.create import Created
 from tests.support.ledger import fleet_setup
 from tests.support.services import placement_setup

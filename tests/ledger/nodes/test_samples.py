@@ -12,11 +12,11 @@ import pytest
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
-from fleet.model.admission import Admitted, Refused
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.admission import Admitted, Refused
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, NodeNotFound
-from fleet.model.figures import FIGURE_MAX
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.figures import FIGURE_MAX
+from fleet.model.nodes.sample import SampleIn
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import PLAIN, ask

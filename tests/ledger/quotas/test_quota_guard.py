@@ -6,9 +6,9 @@ from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.plan import Plan, Postponed
 from fleet.ledger.records import instances, operations
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.explaining.explain import explain

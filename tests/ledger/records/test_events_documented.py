@@ -44,20 +44,20 @@ from fleet.ledger.records.history import usage
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.snapshots.disk_snapshots import keep_for
 from fleet.measure.oom_kills import OomKills
-from fleet.model.abilities import Abilities
-from fleet.model.admission import Admitted
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.disks import Disk
-from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.fencing import FenceAction
-from fleet.model.guest_info import GuestInfo
-from fleet.model.hardware import CellOffer, DeviceGroup, HardwareOffer, PciDevice
+from fleet.model.fencing.fencing import FenceAction
+from fleet.model.hardware.hardware import CellOffer, DeviceGroup, HardwareOffer, PciDevice
 from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.sample import HARDWARE_PROBLEMS, SampleIn
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.sample import HARDWARE_PROBLEMS, SampleIn
 from fleet.queue.console import Ending, SessionKind
 from fleet.queue.jobs import WakeUps
 from fleet.services.access import claims

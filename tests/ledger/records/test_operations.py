@@ -11,7 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import LeasedOperation
+from fleet.model.operations.operation import LeasedOperation
 from tests.servers import wait_until
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup

@@ -1,7 +1,7 @@
 """Data disks and their pools."""
 
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.disks import disk_move_requests

@@ -1,7 +1,7 @@
 """UEFI variables and TPMs."""
 
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
-from fleet.model.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.power.power import change_power
 from tests.overlap import choices

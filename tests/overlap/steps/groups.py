@@ -1,6 +1,6 @@
 """The create of a group."""
 
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation import create_group as groups
 from fleet.services.scheduling.place import Refusal

@@ -1,9 +1,9 @@
 """Users' commands for instances."""
 
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import create_instance

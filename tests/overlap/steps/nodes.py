@@ -1,8 +1,8 @@
 """What workers, hosts and guests do, and how they fail."""
 
 from fleet.agent.panic_watch import PanicWatch
-from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.update import InstanceUpdate
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
+from fleet.model.instances.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 from tests.overlap import choices
 from tests.overlap.choices import one_of

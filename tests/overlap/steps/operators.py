@@ -4,12 +4,12 @@ from dataclasses import replace
 
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import instances
-from fleet.model.backtest import BacktestRequest
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.capacity.resources import Amounts
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.lifecycle import OperationKind
-from fleet.model.node import Scheduling
-from fleet.model.resources import Amounts
+from fleet.model.nodes.node import Scheduling
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.access import claims
 from fleet.services.audit import domain_audit, domain_repairs
 from fleet.services.audit.adopt import adopt as adopt_domain

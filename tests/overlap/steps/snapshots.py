@@ -4,8 +4,8 @@ from dataclasses import replace
 
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.disk_snapshots.verifier import Verifier

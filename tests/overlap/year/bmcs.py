@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import Power
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing.fence_agent import AgentFailed
 from tests.overlap.violation import Violation
 from tests.overlap.year.defects import Defect

@@ -2,8 +2,8 @@
 
 import errno
 
-from fleet.model.domain import DomainState
-from fleet.model.storage_pools import PoolSample
+from fleet.model.domains.domain import DomainState
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.blocklist import Entry, Listing
 from tests.overlap.pools import Folder
 from tests.overlap.violation import Violation

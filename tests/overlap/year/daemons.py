@@ -28,7 +28,7 @@ from fleet.measure.sample import NodeSample
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.errors import ApiUnavailable, FleetError
-from fleet.model.sample import NETWORK_PROBLEM
+from fleet.model.nodes.sample import NETWORK_PROBLEM
 from fleet.queue.jobs import NOTICE
 from fleet.services.base import calls
 from fleet.services.base.calls import NodeScope

@@ -5,11 +5,11 @@ from contextlib import suppress
 from functools import wraps
 
 from fleet.ledger.nodes import fencings
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable, FleetError
-from fleet.model.fencing import FenceAction
-from fleet.model.maintenance import MaintenanceState
-from fleet.model.node import Scheduling
+from fleet.model.fencing.fencing import FenceAction
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.maintenance import MaintenanceState
 from fleet.services.fencing import fence
 from fleet.services.tasks import drain, maintenance
 from tests.overlap.steps.base import ADMIN

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from tests.overlap.violation import Violation
 from tests.overlap.year.daemons import GUESTS_OF_HOST_MAX
 from tests.overlap.year.defects import Defect

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
-from fleet.model.features import Feature
+from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, refused
+from fleet.model.nodes.features import Feature
 from tests.overlap.hosts import Host
 from tests.overlap.pools import Pool
 from tests.overlap.year.defects import Defect

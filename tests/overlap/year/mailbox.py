@@ -2,7 +2,7 @@
 
 import re
 
-from fleet.model.notification import Message, NotifyTarget
+from fleet.model.conditions.notification import Message, NotifyTarget
 
 _OPEN_ENTRY = re.compile(r"^- [A-Z]+: (?P<sentence>.*)\n  Next: .*\n  Since .* ID: (?P<id>\S+)$", re.MULTILINE)
 

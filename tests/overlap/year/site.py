@@ -20,9 +20,9 @@ from fleet.ledger.backup import history
 from fleet.ledger.db import galera_epoch, replication
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.measure.oom_kills import OomKills
-from fleet.model.condition import Severity
-from fleet.model.fence_devices import parse_devices
-from fleet.model.notification import NotifyTarget
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import NotifyTarget
+from fleet.model.fencing.fence_devices import parse_devices
 from fleet.model.request import InstanceRequest
 from fleet.queue import connection, redundancy
 from fleet.queue.jobs import WakeUps

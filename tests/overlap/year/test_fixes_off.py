@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.power_readings import PowerReadings
+from fleet.model.fencing.power_readings import PowerReadings
 from tests.overlap.year.plans import draw
 from tests.overlap.year.runs import play, shrink
 from tests.overlap.year.site import CHECKLIST

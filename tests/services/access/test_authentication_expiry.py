@@ -12,7 +12,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support.api.api_client import ADMIN, client_for
 from tests.support.databases.quick_schema import migrate_quickly

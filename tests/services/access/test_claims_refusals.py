@@ -13,6 +13,7 @@ from fleet.ledger.claims.claim_grants import ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.capacity.resources import Amounts, DimensionFigure
 from fleet.model.errors import (
     ClaimBelowUsage,
     ClaimCapacity,
@@ -24,7 +25,6 @@ from fleet.model.errors import (
     NotFound,
     RequestInProgress,
 )
-from fleet.model.resources import Amounts, DimensionFigure
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey

@@ -7,10 +7,10 @@ import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
-from fleet.model.abilities import Abilities
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.guest_info import GuestInfo
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
+from fleet.model.nodes.abilities import Abilities
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.node import guests

@@ -6,10 +6,10 @@ import pytest
 
 from fleet.ledger.backup import loading
 from fleet.ledger.nodes import surveys
-from fleet.model.abilities import Abilities
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.operations.operation import WorkResult
 from fleet.services.audit import domain_audit, ledger_rebuild, survey
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.operations.deletion.delete import delete_instance

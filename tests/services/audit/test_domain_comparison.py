@@ -17,9 +17,9 @@ from fleet.cli.app import run
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
-from fleet.model.operation import DELETE_DISKS, KEEP_DISKS
+from fleet.model.operations.operation import DELETE_DISKS, KEEP_DISKS
 from fleet.model.request import InstanceRequest
 from fleet.services.audit import domain_audit, domain_repairs, ledger_rebuild
 from fleet.services.audit.adopt import adopt

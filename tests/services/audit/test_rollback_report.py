@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.services.audit.earlier_releases import MANIFEST_FORMATS, REQUEST_FIELDS
 from fleet.services.disk_snapshots.store import FORMAT_MAX, MANIFEST, Manifest
 from tests.support.ledger.fleet_setup import execute, rows

@@ -13,7 +13,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import backtests, request_history
-from fleet.model.backtest import BacktestRequest
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.backtest import jobs
 from fleet.services.backtest.comparison import compare
 from tests.servers import wait_until

@@ -15,9 +15,9 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records.history import decisions
+from fleet.model.capacity.supply import Need
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.supply import Need
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.placement.formats.record import decode, encode_base
 from fleet.services.base import view_cache
 from fleet.services.base.configuration import Configuration

@@ -8,8 +8,8 @@ import pytest
 from fleet.ledger.nodes import node_names, node_registry
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.supply import Need
+from fleet.model.capacity.supply import Need
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.services.base import view_cache
 from fleet.services.base.configuration import Configuration
 from tests.support.ledger import fleet_setup, gpu_setup

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet.config.notify_file import NotifyFile
-from fleet.model.condition import TRAITS, ConditionKind
+from fleet.model.conditions.condition import TRAITS, ConditionKind
 from fleet.services import conditions, notifications
 from fleet.services.conditions import catalogue, of_attention
 from fleet.services.monitoring import status

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import fence_tests, fencings
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import FenceAction
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import FenceAction
 from fleet.services.conditions import of_fencing
 from fleet.services.fencing import fence
 from fleet.services.fencing.daily_test import FenceTester

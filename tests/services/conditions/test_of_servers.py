@@ -10,7 +10,7 @@ from fleet.ledger.db import replication
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.replication import ClockOffset, Member, Primary, Replica
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.access.authentication import Caller
 from fleet.services.conditions import of_servers
 from fleet.services.monitoring.status import control_plane

@@ -5,7 +5,7 @@ from dataclasses import asdict
 import pytest
 
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_usage
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.conditions import of_storage
 from tests.support.ledger.fleet_setup import execute
 from tests.support.services.probed import probed, severities

@@ -4,7 +4,7 @@ import pytest
 
 from fleet.ledger.nodes import maintenance_nodes, node_registry
 from fleet.ledger.records.snapshots import snapshot_schedules
-from fleet.model import pressure
+from fleet.model.nodes import pressure
 from fleet.services.tasks import maintenance
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import watched_site

@@ -3,7 +3,7 @@
 import time
 from dataclasses import replace
 
-from fleet.model.condition import CASES_MAX, MORE, Condition, ConditionKind, Severity
+from fleet.model.conditions.condition import CASES_MAX, MORE, Condition, ConditionKind, Severity
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.conditions import probes
 from fleet.services.conditions.probes import Probe, Prober

@@ -3,9 +3,9 @@
 import pytest
 
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model import snapshot_chains
+from fleet.model.base.units import GIB
 from fleet.model.errors import Conflict
-from fleet.model.units import GIB
+from fleet.model.snapshots import snapshot_chains
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, UpdateDisk

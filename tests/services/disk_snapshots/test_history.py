@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.ledger.checks import retention
-from fleet.model.task import Move
+from fleet.model.tasks.task import Move
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.disk_snapshots.rebuild import rebuild

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.records.access import namespaces
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX
+from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
-from fleet.model.units import GIB
+from fleet.model.snapshots.disk_snapshot import IMPORT_IDLE_SECONDS_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.disk_snapshots import catalogue, history, imports
 from fleet.services.disk_snapshots.rebuild import rebuild

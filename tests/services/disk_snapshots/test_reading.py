@@ -11,9 +11,9 @@ import pytest
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.base.units import GIB
 from fleet.model.errors import WorkerSilent
-from fleet.model.units import GIB
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.access.authentication import Caller
 from fleet.services.disk_snapshots import catalogue, reading, verification
 from fleet.services.inventory import nodes

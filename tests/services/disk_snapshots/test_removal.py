@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fleet.ledger.records.snapshots import hidden_snapshots, snapshot_holds
-from fleet.model import snapshot_chains
 from fleet.model.errors import Conflict
+from fleet.model.snapshots import snapshot_chains
 from fleet.services.disk_snapshots import catalogue, chains
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore

@@ -10,8 +10,8 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.base.units import MIB
 from fleet.model.errors import Conflict, DatabaseUnavailable
-from fleet.model.units import MIB
 from fleet.services.access.authentication import Caller
 from fleet.services.conditions import of_snapshots
 from fleet.services.disk_snapshots import verification, verifier

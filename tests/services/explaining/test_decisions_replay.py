@@ -11,7 +11,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.history import decisions as stored
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.formats.record import encode_decision
 from fleet.placement.pipeline import decide

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide

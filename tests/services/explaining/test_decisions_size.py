@@ -14,7 +14,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.history import decisions as stored
 from fleet.ledger.records.history.decisions import DecisionRow
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision

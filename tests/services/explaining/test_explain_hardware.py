@@ -7,9 +7,9 @@ import pytest
 from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.history import decisions
-from fleet.model.hardware import HardwareOffer
+from fleet.model.hardware.hardware import HardwareOffer
+from fleet.model.nodes.sample import HUGE_PAGES_MB, SampleIn
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
-from fleet.model.sample import HUGE_PAGES_MB, SampleIn
 from fleet.placement import stocks
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.instances import InstanceIndex, InstanceRecord

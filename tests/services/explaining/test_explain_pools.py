@@ -10,16 +10,16 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples, supplies, view_rows
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
-from fleet.model import disk_actions
-from fleet.model.admission import Admitted
-from fleet.model.disk_actions import DiskAction
+from fleet.model.capacity.admission import Admitted
 from fleet.model.disks import Disk
 from fleet.model.errors import InvalidRequest
+from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.sample import SampleIn
-from fleet.model.storage_pools import PoolSample
-from fleet.model.task import Task, TaskKind
-from fleet.model.task_params import VerdictDetails
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskAction
+from fleet.model.storage.storage_pools import PoolSample
+from fleet.model.tasks.task import Task, TaskKind
+from fleet.model.tasks.task_params import VerdictDetails
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.edits import updated
 from fleet.services.base.declared_resources import require_declared

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.explaining.shape_capacity import capacity

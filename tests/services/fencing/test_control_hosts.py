@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from fleet.ledger.records.control_plane import leases
-from fleet.model.config_value import ConfigError
-from fleet.model.fence_devices import parse_devices
+from fleet.model.config.config_value import ConfigError
+from fleet.model.fencing.fence_devices import parse_devices
 from fleet.services.fencing.control_hosts import must_stand_back
 from fleet.services.fencing.recovery_forecast import Forecaster
 from tests.servers import HOST, wait_until

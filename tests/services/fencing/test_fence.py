@@ -15,7 +15,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.leases import LeaseLost
 from fleet.model.errors import ApiUnavailable, Conflict, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
-from fleet.model.fencing import FenceAction
+from fleet.model.fencing.fencing import FenceAction
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
 from fleet.services.audit.adopt import adopt

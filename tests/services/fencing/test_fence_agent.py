@@ -6,7 +6,7 @@ import psutil
 import pytest
 
 from fleet.config.fence_file import read_fence_file
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.fencing import fence_agent
 from fleet.services.fencing.fence_agent import AgentFailed, power_off, read_power
 from tests.servers import wait_until

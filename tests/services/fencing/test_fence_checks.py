@@ -8,9 +8,9 @@ import pytest
 
 from fleet.ledger.nodes import fence_tests, outages
 from fleet.ledger.records import instances
-from fleet.model.domain import StopCause
+from fleet.model.domains.domain import StopCause
 from fleet.model.errors import WorkerSilent
-from fleet.model.fence_conditions import FenceReason
+from fleet.model.fencing.fence_conditions import FenceReason
 from fleet.services.conditions import of_recovery
 from fleet.services.fencing import daily_test, fence_levels
 from fleet.services.inventory import sample_calls

@@ -6,8 +6,8 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.task_state import tasks
-from fleet.model.node import Scheduling
-from fleet.model.task import TaskKind
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.task import TaskKind
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.inventory import nodes
 from fleet.services.tasks import drain, steps

@@ -7,7 +7,7 @@ import pytest
 
 from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import fencings
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.tasks import drain, steps
 from tests.support.rigs.domains import ADMIN, ledger_state

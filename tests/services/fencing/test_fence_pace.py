@@ -9,7 +9,7 @@ import pytest
 from fleet.ledger.nodes import fencings, samples
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.errors import Conflict
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.inventory import nodes, sample_calls
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.tasks import evacuate, steps

@@ -10,12 +10,12 @@ from fleet.ledger.nodes import fencings, returns
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane.leases import LeaseLost
 from fleet.ledger.records.history import decisions as stored_decisions
+from fleet.model.base.timestamps import format_minute
 from fleet.model.errors import WorkerSilent
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import FenceAction
-from fleet.model.node import Scheduling
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import FenceAction
+from fleet.model.nodes.node import Scheduling
 from fleet.model.request import InstanceRequest
-from fleet.model.timestamps import format_minute
 from fleet.services.conditions import of_nodes, of_recovery
 from fleet.services.explaining import decisions
 from fleet.services.fencing import fence, fence_levels

@@ -6,7 +6,7 @@ import pytest
 
 from fleet.config import ConfigError
 from fleet.measure import read_gpu_file
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
 from fleet.services.inventory.nodes import SampleBody
 
 

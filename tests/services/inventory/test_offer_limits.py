@@ -6,7 +6,7 @@ import pytest
 
 from fleet.ledger.nodes import node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.model.sample import hardware_problems
+from fleet.model.nodes.sample import hardware_problems
 from fleet.services.base.calls import NodeScope
 from fleet.services.inventory import sample_calls
 

@@ -13,9 +13,9 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.snapshots import snapshot_schedules
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.access.authentication import Caller
 from fleet.services.conditions import listing
 from fleet.services.conditions.probes import Prober

@@ -9,10 +9,10 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import loads, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import WorkerSilent
-from fleet.model.load import GuestLoad
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.load import GuestLoad
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.access.authentication import Caller
 from fleet.services.monitoring import guest_load, node_metrics
 from fleet.services.monitoring.metrics import Gauges

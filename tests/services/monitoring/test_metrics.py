@@ -23,10 +23,10 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.cluster_config import load
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.monitoring import node_metrics
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 from fleet.services.monitoring.metrics import Gauges

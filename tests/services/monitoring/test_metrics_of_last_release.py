@@ -8,9 +8,9 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import gauge_columns, samples
-from fleet.model import pressure
-from fleet.model.load import NodeLoad
-from fleet.model.resources import POOL_PREFIX
+from fleet.model.capacity.resources import POOL_PREFIX
+from fleet.model.nodes import pressure
+from fleet.model.nodes.load import NodeLoad
 from fleet.services.monitoring.metrics import Gauges
 from tests.support.ledger import fleet_setup
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from fleet.ledger.nodes.node_figures import Counters, SampledNode
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.node import NodeState, Scheduling
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.node import NodeState, Scheduling
 from fleet.services.monitoring.views import node_resources
 
 METRICS: dict[str, Any] = {

@@ -15,7 +15,7 @@ from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.monitoring import verification, views
 from fleet.services.runtime.reconciler import Leadership, Reconciler

@@ -7,10 +7,10 @@ import pytest
 from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import leases, outbox
-from fleet.model.condition import Severity
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import Message, NotifyTarget
+from fleet.model.conditions.notify_lines import LineProblem
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.notification import Message, NotifyTarget
-from fleet.model.notify_lines import LineProblem
 from fleet.services.notifications import own_troubles
 from fleet.services.notifications.courier import Courier
 from tests.servers import wait_until

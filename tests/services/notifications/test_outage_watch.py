@@ -3,9 +3,9 @@ import threading
 import pytest
 
 from fleet.ledger.db.replication import ClockOffset, Member
-from fleet.model.condition import Severity
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import NotifyTarget
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.notification import NotifyTarget
 from fleet.services.conditions import of_servers
 from fleet.services.notifications import outage_watch
 from fleet.services.notifications.outage_watch import OutageWatch

@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from fleet.config.notify_file import NotifyFile
-from fleet.model.condition import Severity
-from fleet.model.notification import Message, NotifyTarget
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import Message, NotifyTarget
 from fleet.services.notifications import sending
 from tests.servers import HOST, free_port, wait_until
 from tests.support.services.receivers import SECRET, mail_server, webhook_server

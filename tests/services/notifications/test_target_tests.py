@@ -3,10 +3,10 @@ import pytest
 from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import outbox, reconcilers
-from fleet.model.condition import Severity
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import Message, NotifyTarget
+from fleet.model.conditions.notify_lines import LineProblem
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.notification import Message, NotifyTarget
-from fleet.model.notify_lines import LineProblem
 from fleet.services.notifications import target_tests
 from fleet.services.notifications.target_tests import TargetResult
 from tests.servers import wait_until

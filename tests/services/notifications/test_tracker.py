@@ -9,9 +9,9 @@ from fleet.ledger.db.statements import NOW
 from fleet.ledger.nodes import fencings
 from fleet.ledger.records.control_plane import conditions, outbox
 from fleet.ledger.records.control_plane.leases import LeaseLost
-from fleet.model.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.notification import NotifyTarget
 from fleet.model.errors import DatabaseUnavailable, NotFound
-from fleet.model.notification import NotifyTarget
 from fleet.services.conditions import listing, of_nodes
 from fleet.services.conditions.probes import Probe, Prober
 from fleet.services.monitoring import attention, guest_troubles, overview

@@ -3,13 +3,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.model.condition import Condition, ConditionKind, Severity
-from fleet.model.fencing import FenceAction, Power
-from fleet.model.node import NodeState
-from fleet.model.node_return import ReturnState
-from fleet.model.notification import Digest, Tracked
-from fleet.model.task import Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import VerdictDetails
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.notification import Digest, Tracked
+from fleet.model.fencing.fencing import FenceAction, Power
+from fleet.model.fencing.node_return import ReturnState
+from fleet.model.nodes.node import NodeState
+from fleet.model.tasks.task import Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import VerdictDetails
 from fleet.services.notifications import wording
 from fleet.services.notifications.evacuations import Result
 

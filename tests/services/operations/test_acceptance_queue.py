@@ -6,7 +6,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import Conflict, RateLimited
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.deletion.delete import delete_instance

@@ -9,7 +9,7 @@ import pytest
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.base.calls import NodeCall
 from fleet.services.operations.kinds import KINDS
 

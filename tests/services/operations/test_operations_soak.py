@@ -17,8 +17,8 @@ from fleet.ledger.capacity import release
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
 from fleet.placement.walk import DEADLINE_SECONDS
 from fleet.services.base.context import Context
 from fleet.services.operations.creation.create import Created

@@ -9,7 +9,7 @@ import pytest
 from fleet.agent import unblocking as node_side
 from fleet.ledger.nodes import blocks
 from fleet.ledger.records.control_plane import leases
-from fleet.model.fence_conditions import cannot_restart
+from fleet.model.fencing.fence_conditions import cannot_restart
 from fleet.services.audit import after_backup
 from fleet.services.fencing import fence_findings
 from fleet.services.fencing.recovery_forecast import Forecaster

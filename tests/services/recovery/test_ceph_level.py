@@ -13,11 +13,11 @@ from fleet.ledger.nodes import fencings, node_registry, outages, recovery_obstac
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fence_devices import parse_devices
-from fleet.model.fencing import FenceAction
-from fleet.model.power_readings import READS_ON_SECONDS
-from fleet.model.storage_pools import PoolSample
-from fleet.model.task import TaskState
+from fleet.model.fencing.fence_devices import parse_devices
+from fleet.model.fencing.fencing import FenceAction
+from fleet.model.fencing.power_readings import READS_ON_SECONDS
+from fleet.model.storage.storage_pools import PoolSample
+from fleet.model.tasks.task import TaskState
 from fleet.services.fencing import fence, fence_levels
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.inventory import nodes

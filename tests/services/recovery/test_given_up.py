@@ -9,7 +9,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.records.task_state import tasks
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.hardware.gpu_report import ReportedUnit
 from fleet.services.recovery import given_up, lost_node
 from fleet.services.tasks import evacuate
 from tests.support.ledger.fleet_setup import execute

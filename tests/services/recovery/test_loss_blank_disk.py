@@ -10,7 +10,7 @@ from fleet.ledger.updates import take_record
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import KEEP_DISKS
+from fleet.model.operations.operation import KEEP_DISKS
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance

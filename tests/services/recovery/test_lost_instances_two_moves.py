@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.ledger.records.queue import migration
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.recovery import lost_node
 from tests.support.ledger.fleet_setup import rows

@@ -9,8 +9,8 @@ from fleet.agent.dispatch import carry_out
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.disks import Disk
-from fleet.model.leftovers import Footprint, PoolEntry, PoolPage
 from fleet.model.lifecycle import OperationKind
+from fleet.model.storage.leftovers import Footprint, PoolEntry, PoolPage
 from fleet.services.leftovers.pools import PoolPlace
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.cancel import cancel

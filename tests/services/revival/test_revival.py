@@ -7,8 +7,8 @@ import pytest
 from fleet.ledger.checks import neglected
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
-from fleet.model.storage_pools import PoolSample, pools_in
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.storage.storage_pools import PoolSample, pools_in
 from fleet.services.audit import survey
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.operations.changes.update import update_instance

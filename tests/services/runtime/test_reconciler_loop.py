@@ -25,8 +25,8 @@ from fleet.ledger.records.control_plane.cluster_config import load
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
 from fleet.model.lifecycle import OperationKind
-from fleet.model.node import NodeState
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.node import NodeState
+from fleet.model.nodes.sample import SampleIn
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
 from fleet.services.base.wake import sweep_once

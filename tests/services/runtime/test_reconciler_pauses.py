@@ -9,10 +9,10 @@ from fleet.ledger.nodes import fencings, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import conditions, leases, pauses, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.condition import Condition, ConditionKind, Severity
-from fleet.model.notification import NotifyTarget
-from fleet.model.recovery_pace import SHORT_SILENCE_SECONDS, SILENCE_METRIC
-from fleet.model.task import MoveState
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.notification import NotifyTarget
+from fleet.model.fencing.recovery_pace import SHORT_SILENCE_SECONDS, SILENCE_METRIC
+from fleet.model.tasks.task import MoveState
 from fleet.services.conditions.probes import Probe, Prober
 from fleet.services.monitoring import overview
 from fleet.services.notifications.tracker import Tracker

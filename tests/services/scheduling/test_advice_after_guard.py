@@ -13,8 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records.access import namespaces
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import explain, explain_again

@@ -7,9 +7,9 @@ import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import InvalidRequest, WorkerSilent
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
+from fleet.model.nodes.features import Feature
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.runtime import cluster_config
 from fleet.services.scheduling.place import Refusal

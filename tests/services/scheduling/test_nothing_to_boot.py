@@ -1,9 +1,9 @@
 """A create warns if it has no image on a real node, or lands on a simulated node of the trial."""
 
 from fleet.ledger.nodes import node_registry
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.trial_node import NO_REAL_GUEST, TRIAL_LABELS
 from fleet.model.request import InstanceRequest
-from fleet.model.trial_node import NO_REAL_GUEST, TRIAL_LABELS
 from fleet.services.explaining.explain import explain
 from fleet.services.operations.creation.new_instance import replayed
 from fleet.services.scheduling.nothing_to_boot import WARNING

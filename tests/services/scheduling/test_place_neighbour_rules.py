@@ -11,8 +11,8 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import AbortMove, Plan, SettleMove
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import leases
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.monitoring.metrics import Gauges

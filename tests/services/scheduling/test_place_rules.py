@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
-from fleet.model.admission import AdmissionOutcome, Admitted, Busy, RuleBroken
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, Busy, RuleBroken
 from fleet.model.request import PlacementRequest
 from fleet.placement.rules import Constraints
 from fleet.services.base.context import Context

@@ -8,9 +8,9 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import Reason
-from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.scheduling.place import Refusal

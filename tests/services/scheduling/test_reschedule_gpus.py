@@ -8,9 +8,9 @@ import pytest
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import InvalidRequest
-from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.resources import Amounts
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.services.base.context import Context
 from fleet.services.operations.creation.fork import fork
 from tests.support.ledger import fleet_setup

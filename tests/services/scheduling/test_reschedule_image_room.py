@@ -7,11 +7,11 @@ import pytest
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import images
-from fleet.model.abilities import Abilities
-from fleet.model.domain import MigrationEndpoint
+from fleet.model.base.units import MIB
+from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.nodes.abilities import Abilities
 from fleet.model.request import Reason
-from fleet.model.units import MIB
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request
 from fleet.services.tasks.planned_moves import PlacedInstances

@@ -7,8 +7,8 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
-from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.explaining import timeline
 from fleet.services.scheduling.reschedule import Chosen, subject

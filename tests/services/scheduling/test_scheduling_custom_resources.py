@@ -10,10 +10,10 @@ from fleet.ledger.nodes import drains, node_registry, supplies
 from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import events, instances, operations
 from fleet.ledger.records.requests import waiting
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.resources import Amounts
-from fleet.model.supply import Need
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import explain, explain_again

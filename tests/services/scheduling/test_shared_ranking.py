@@ -9,10 +9,10 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
-from fleet.model import storage_pools
-from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest, PlacementRequest
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.backtest import BacktestRequest
+from fleet.model.scheduling.walk_outcome import WalkOutcome
+from fleet.model.storage import storage_pools
 from fleet.placement.formats.record import encode_decision
 from fleet.placement.pipeline import decide
 from fleet.services.backtest import window

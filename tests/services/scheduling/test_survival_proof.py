@@ -3,9 +3,9 @@
 import pytest
 
 from fleet.ledger.records import instances
+from fleet.model.capacity.resources import Amounts
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
-from fleet.model.update import InstanceUpdate
 from fleet.placement.moves import stranding
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import explain

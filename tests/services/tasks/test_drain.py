@@ -14,7 +14,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
-from fleet.model.task import TaskKind, TaskState
+from fleet.model.tasks.task import TaskKind, TaskState
 from fleet.queue.jobs import NOTICE, WakeUp
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.tasks import drain, runner, steps

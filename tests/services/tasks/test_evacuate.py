@@ -9,7 +9,7 @@ from fleet.agent.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict, WorkerSilent
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest

@@ -9,7 +9,7 @@ from fleet.ledger.records.snapshots import descents
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
-from fleet.model.task import Move
+from fleet.model.tasks.task import Move
 from fleet.services.audit import domain_audit
 from fleet.services.fencing import fence_findings
 from fleet.services.inventory import nodes

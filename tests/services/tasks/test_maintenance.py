@@ -9,8 +9,8 @@ from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Conflict
-from fleet.model.node import Scheduling
-from fleet.model.task import TaskKind
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.task import TaskKind
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.inventory import nodes
 from fleet.services.monitoring import node_metrics

@@ -10,7 +10,7 @@ import pytest
 from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Conflict
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 from fleet.services.inventory import nodes
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.creation.fork import fork, fork_request

@@ -4,7 +4,7 @@ import pytest
 
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.task_state import displaced_guests
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
 from fleet.services.monitoring.rule_check import broken_constraints, last_count, store_count
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.tasks import maintenance, put_back, steps

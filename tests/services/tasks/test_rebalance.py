@@ -19,9 +19,9 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.queue import deadlines
 from fleet.ledger.records.task_state import tasks
-from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest
-from fleet.model.task import TaskKind
+from fleet.model.scheduling.backtest import BacktestRequest
+from fleet.model.tasks.task import TaskKind
 from fleet.services.backtest import window
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.tasks import loss_report, make_room, planned_moves, rebalance, runner, steps

@@ -12,8 +12,8 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.measure.simulated_load import share_cpus
-from fleet.model.sample import SampleIn
-from fleet.model.task import Move, MoveState, Task, TaskKind
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.tasks.task import Move, MoveState, Task, TaskKind
 from fleet.services.access.authentication import Caller
 from fleet.services.tasks import planned_moves, relief, steps
 from tests.support.ledger.fleet_setup import execute

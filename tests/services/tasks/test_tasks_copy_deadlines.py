@@ -7,9 +7,9 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.queue import deadlines
-from fleet.model.driver_errors import raise_if_cancelled
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.domains.driver_errors import raise_if_cancelled
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.engine.cancel import end_overdue
 from fleet.services.tasks import drain, evacuate, maintenance, steps

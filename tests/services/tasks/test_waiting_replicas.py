@@ -7,7 +7,7 @@ import pytest
 
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.ledger.records.task_state import tasks
-from fleet.model.task import TaskKind
+from fleet.model.tasks.task import TaskKind
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.tasks import evacuate, loss_report, rebalance

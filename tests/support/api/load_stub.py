@@ -2,7 +2,7 @@
 
 from fleet.client import Response
 from fleet.loadtest.client import AdminClient
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 CAPACITY = {f"{part}_{name}": 30 for part in ("claimed", "unclaimed_used", "overage") for name in CLUSTER_DIMENSIONS}
 BODIES = {

@@ -6,7 +6,7 @@ from prometheus_client.core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from fleet.ledger.db.database import Database
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.views import ResourceReport
 

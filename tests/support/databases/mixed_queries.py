@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import ask
 from tests.support.races import race_runner

@@ -13,7 +13,7 @@ import psutil
 
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from tests.hypervisor.snapshot_files import BOOT_SECTOR
 from tests.libvirt_node import LibvirtNode
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from fleet.agent.attach import Consoles
 from fleet.agent.questions import answer_question
-from fleet.model.console_log import ConsolePart
-from fleet.model.display import NoScreen
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.console.display import NoScreen
 from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.questions import answer_questions

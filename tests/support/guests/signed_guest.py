@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from unittest.mock import patch
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.trial.embedded_hosts import tiny
 from fleet.trial.embedded_hosts.apt import STEP_SECONDS_MAX, Apt, output
 from fleet.trial.embedded_hosts.requirements import CannotRunHosts

@@ -9,9 +9,9 @@ import pytest
 from fleet.agent import preflight
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.measure.facts import MemoryFacts
-from fleet.model.abilities import Abilities
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.nodes.abilities import Abilities
 
 
 class Host:

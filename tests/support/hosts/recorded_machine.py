@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from fleet.measure import Reservations
 from fleet.measure.facts import CpuCounts, FilesystemFacts, HybridCpus, MemoryFacts
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 
 T = TypeVar("T")
 RESERVED = Reservations(ram_gb=Decimal("2.0"), cpu_threads=2, disk_gb=Decimal("20.0"))

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
-from fleet.model.cpu_list import cpu_list_text
+from fleet.model.hardware.cpu_list import cpu_list_text
 
 TWO_CELLS = {0: [(0, 8), (1, 9), (2, 10), (3, 11)], 1: [(4, 12), (5, 13), (6, 14), (7, 15)]}
 NVME = "0x010802"

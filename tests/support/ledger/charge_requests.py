@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 from fleet.ledger.plan import AddCharge, Growth, Guards, RedirectCharge, ReserveCharge, ResizeCharge
-from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
-from fleet.model.resources import Amounts
-from fleet.model.supply import Need
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
+from fleet.model.hardware.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.placement.rules import Constraints
 
 

@@ -24,7 +24,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 from tests.servers import wait_until
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup

@@ -29,14 +29,14 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
-from fleet.model.admission import AdmissionOutcome, Admitted
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_report import ReportedUnit
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted
+from fleet.model.capacity.resources import DIMENSIONS, Amounts
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_report import ReportedUnit
 from fleet.model.lifecycle import InstanceState, OperationState
-from fleet.model.operation import LeasedOperation
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.operations.operation import LeasedOperation
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import DIMENSIONS, Amounts
-from fleet.model.sample import SampleIn
 from fleet.services.operations.deletion.delete import DELETABLE
 from tests.servers import wait_until
 from tests.support.ledger.charge_requests import NodeAsk

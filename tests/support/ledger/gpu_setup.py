@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.model.gpu_inventory import GpuRequest, name_of
-from fleet.model.gpu_report import ReportedUnit, Unit
+from fleet.model.hardware.gpu_inventory import GpuRequest, name_of
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.services import placement_setup

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import AdmissionOutcome, Refused, Stage
+from fleet.model.capacity.admission import AdmissionOutcome, Refused, Stage
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.ledger.fleet_setup import ask

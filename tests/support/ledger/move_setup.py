@@ -6,8 +6,8 @@ from typing import Any
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
-from fleet.model.admission import AdmissionOutcome, Admitted
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted
+from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.ledger.fleet_setup import ask

@@ -8,12 +8,12 @@ from typing import Any
 from fleet.ledger.networks import changes
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
-from fleet.model.abilities import Abilities
-from fleet.model.cluster_network import ClusterNetwork
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
-from fleet.model.interfaces import held_addresses
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.networks.interfaces import held_addresses
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.features import Feature
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.operations.creation.new_instance import Created

@@ -2,7 +2,7 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_rows, supplies
-from fleet.model.supply import Declarer, Supply
+from fleet.model.capacity.supply import Declarer, Supply
 from fleet.services.base.context import Context
 from tests.support.services import placement_setup
 

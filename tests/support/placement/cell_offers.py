@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from fleet.model.hardware import CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.supply import Supply
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import Supply
+from fleet.model.hardware.hardware import CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
 
 DEVICE = "nvme"
 

@@ -6,14 +6,14 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from fleet.model.capacity import lost_overcommit_mb
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.node import CapacityRow, NodeAbilities, NodeRecord
+from fleet.model.capacity.capacity import lost_overcommit_mb
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Holding, Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.nodes.node import CapacityRow, NodeAbilities, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.resources import Amounts, Limits
-from fleet.model.stock import Stock
-from fleet.model.supply import Holding, Supply
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.node import NodeAbilities
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.node import NodeAbilities
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.storage_pools import pool_of
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement.choice import choose
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Needs

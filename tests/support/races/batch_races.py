@@ -10,7 +10,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from tests.support.ledger import fleet_setup
 
 SLOTS = 2

@@ -31,9 +31,9 @@ from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import Admitted, AlreadyPlaced, Refused
+from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 from tests.servers import MariaDBServer
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk

@@ -17,8 +17,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records.control_plane import leases
-from fleet.model.admission import AdmissionOutcome, Admitted
-from fleet.model.resources import Amounts
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted
+from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.races import race_runner

@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.admission import AdmissionOutcome, Admitted, Refused, Stage
-from fleet.model.resources import DIMENSIONS, DimensionFigure
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, Refused, Stage
+from fleet.model.capacity.resources import DIMENSIONS, DimensionFigure
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk
 from tests.support.races.race_runner import Pause

@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from fleet.ledger.db.database import Database
-from fleet.model.admission import AdmissionOutcome, Busy
+from fleet.model.capacity.admission import AdmissionOutcome, Busy
 from fleet.model.errors import DatabaseUnavailable
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.charge_requests import NodeAsk

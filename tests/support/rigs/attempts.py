@@ -13,7 +13,7 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LeasedOperation, WorkResult
+from fleet.model.operations.operation import LeasedOperation, WorkResult
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.operations.creation import create

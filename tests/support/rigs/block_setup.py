@@ -9,10 +9,10 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.nodes import blocks, samples
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import leases
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import WorkerSilent
-from fleet.model.node import Scheduling
-from fleet.model.storage_pools import PoolSample
+from fleet.model.nodes.node import Scheduling
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.inventory import nodes

@@ -7,8 +7,8 @@ from pathlib import Path
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_usage
-from fleet.model.disk_snapshot import DiskSnapshot, sums_part
 from fleet.model.disks import ROOT, Disk
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, sums_part
 from fleet.services.disk_snapshots import catalogue, chains, verification
 from fleet.services.disk_snapshots.verifier import Verifier
 from fleet.services.operations.disks.disk_requests import AddDisk

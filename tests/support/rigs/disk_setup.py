@@ -8,7 +8,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.disks import Disk
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
 from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup

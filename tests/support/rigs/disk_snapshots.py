@@ -5,8 +5,8 @@ from typing import Any
 
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.lifecycle import OperationKind
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.disks.disk_requests import DiskRequest, change_disk

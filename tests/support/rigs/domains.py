@@ -13,7 +13,7 @@ from fleet.agent.domain_reports import Comparison
 from fleet.agent.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.monitoring.metrics import Gauges

@@ -8,7 +8,7 @@ from fleet.ledger.nodes import fencings, node_registry, outages, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fencing import FenceAction
+from fleet.model.fencing.fencing import FenceAction
 from fleet.services.fencing import fence
 from fleet.services.inventory import nodes
 from fleet.services.monitoring.metrics import Gauges

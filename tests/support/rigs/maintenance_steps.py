@@ -6,8 +6,8 @@ import pytest
 
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.task_state import tasks
-from fleet.model.maintenance import Member
-from fleet.model.task import Task
+from fleet.model.tasks.maintenance import Member
+from fleet.model.tasks.task import Task
 from fleet.services.inventory import nodes
 from fleet.services.tasks import maintenance, maintenance_wave, steps
 from tests.support.rigs.operation_steps import running

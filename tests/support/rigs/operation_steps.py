@@ -10,10 +10,10 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import operations
-from fleet.model.domain import Domain, DomainState
+from fleet.model.capacity.resources import Amounts
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.resources import Amounts
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.fork import fork, fork_request
 from fleet.services.operations.moves.migration_requests import Migrating, migrate_instance

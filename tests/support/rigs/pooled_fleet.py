@@ -6,8 +6,8 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import instances
-from fleet.model.storage_pools import PoolSample
-from fleet.model.supply import totals_of
+from fleet.model.capacity.supply import totals_of
+from fleet.model.storage.storage_pools import PoolSample
 from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.fleet_setup import NAMESPACE

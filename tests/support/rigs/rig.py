@@ -29,9 +29,9 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import InstanceView
 from fleet.measure import SimulatedNode, nodes_from
 from fleet.model.lifecycle import InstanceState
-from fleet.model.operation import OperationView, WorkResult
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.operations.operation import OperationView, WorkResult
 from fleet.model.request import InstanceRequest
-from fleet.model.sample import SampleIn
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
 from fleet.services.base.calls import NodeScope

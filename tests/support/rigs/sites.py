@@ -15,7 +15,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases
 from fleet.model.lifecycle import OperationKind
-from fleet.model.task import MoveState, Task, TaskState
+from fleet.model.tasks.task import MoveState, Task, TaskState
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.power.power import change_power

@@ -10,10 +10,10 @@ from uuid import uuid4
 from fleet.config import load_settings
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
-from fleet.model.disk_move import DiskMove
-from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
-from fleet.model.rescue import Rescue
+from fleet.model.nodes.features import Feature
+from fleet.model.power.rescue import Rescue
+from fleet.model.storage.disk_move import DiskMove
 from fleet.services.base import view_cache
 from fleet.services.base.context import Context
 from tests.support.api.api_client import client_for

@@ -9,8 +9,8 @@ import pytest
 from fleet.agent.questions import answer_question
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions
-from fleet.model.condition import Severity
-from fleet.model.notification import NotifyTarget
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import NotifyTarget
 from fleet.queue import connection
 from fleet.services.conditions import catalogue
 from fleet.services.conditions.probes import Prober

@@ -23,10 +23,10 @@ from unittest import mock
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
 from fleet.hypervisor.simulated import driver as simulated
 from fleet.measure.facts import CpuCounts, FilesystemFacts, MemoryFacts
-from fleet.model.abilities import Abilities
-from fleet.model.domain import Domain
-from fleet.model.guest_info import GuestInfo
-from fleet.model.load import GuestCounters
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.load import GuestCounters
 
 
 class Machine:

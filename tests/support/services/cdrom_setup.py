@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.changes.change_cdrom import change_cdrom
 from fleet.services.operations.deletion.delete import delete_instance

@@ -1,6 +1,6 @@
 """A node of an API without workers, which can take guests on cluster networks."""
 
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 from tests.support.api.served import Served
 
 

@@ -2,7 +2,7 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.operations.engine.retry import retry

@@ -17,8 +17,8 @@ from fleet.ledger.db.statements import Batch, Insert, Sql
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.cluster_config import cluster_key, parse_cluster_value
-from fleet.model.config_value import format_value
+from fleet.model.config.cluster_config import cluster_key, parse_cluster_value
+from fleet.model.config.config_value import format_value
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.operations.creation.create import Created, create_instance, redirect

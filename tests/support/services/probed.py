@@ -8,8 +8,8 @@ import typer
 from fleet.cli import app
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions
-from fleet.model import notification
-from fleet.model.condition import Findings
+from fleet.model.conditions import notification
+from fleet.model.conditions.condition import Findings
 
 
 def probed(db, probe):

@@ -20,9 +20,9 @@ from fleet.api.batcher import Batcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
-from fleet.model.hardware import HardwareOffer
-from fleet.model.sample import HUGE_PAGES_MB, SampleIn
-from fleet.model.storage_pools import PoolSample
+from fleet.model.hardware.hardware import HardwareOffer
+from fleet.model.nodes.sample import HUGE_PAGES_MB, SampleIn
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
 from tests.support.api.api_client import client_for
 from tests.support.ledger import fleet_setup

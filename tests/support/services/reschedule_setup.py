@@ -17,10 +17,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan, SettleCharge, SettleMove, Written
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import Reason
-from fleet.model.resources import Amounts
 from fleet.placement.formats.record import encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions as replays

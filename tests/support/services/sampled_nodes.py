@@ -1,8 +1,8 @@
 """Nodes that exist only as their samples."""
 
 from fleet.ledger.nodes import node_registry, samples
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.sample import SampleIn
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.sample import SampleIn
 from tests.support.ledger import fleet_setup
 from tests.support.rigs.rig import METRICS
 

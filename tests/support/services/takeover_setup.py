@@ -10,7 +10,7 @@ from fleet.ledger.checks import address_list, duplicate_addresses
 from fleet.ledger.networks import addresses
 from fleet.ledger.plan import Takeover
 from fleet.ledger.records import instances
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.domains.domain import Domain, DomainState, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.audit.adopt import adopt

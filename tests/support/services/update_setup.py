@@ -2,7 +2,7 @@
 
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 
 

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.trial.embedded_ceph.cluster import BLOCKLIST_USER, CAPABILITIES, NODE_USER, EmbeddedCeph
 from fleet.trial.embedded_ceph.programs import fetch_with_ceph
 from fleet.trial.embedded_hosts.requirements import CannotRunHosts

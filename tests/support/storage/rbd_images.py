@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.storage.rbd import commands
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.volumes import RbdVolumes

@@ -5,7 +5,7 @@ from queue import SimpleQueue
 from unittest.mock import Mock
 
 from fleet.agent.attach import OPENING_MAX, Consoles
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.queue.console import SessionKind
 from fleet.queue.questions import ANSWERING_MAX
 from fleet.time_limit import in_thread

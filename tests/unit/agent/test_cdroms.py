@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import cdroms, migrate, stale_target
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import raise_if_cancelled, refused
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import raise_if_cancelled, refused
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.operation import MigrationStep
+from fleet.model.operations.operation import MigrationStep
 from fleet.services.operations.boot import missing_cdroms
 
 CDROM = Image(id="i", name="live", format=ImageFormat.ISO, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import hardware
-from fleet.model.domain import DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.gpu_report import CardHolder
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.hardware.gpu_report import CardHolder
 from fleet.services.operations.boot.hardware import BootSpec
 from tests.support.hosts.sysfs_tree import SysfsTree
 

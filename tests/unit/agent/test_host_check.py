@@ -13,8 +13,8 @@ from fleet.cli.app import run
 from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.host import Host
 from fleet.measure.facts import GpuReading
-from fleet.model.findings import Verdict
-from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
+from fleet.model.hardware.gpu_report import HELD_BY, CardHolder, ReportedUnit
+from fleet.model.nodes.findings import Verdict
 from fleet.storage.directory import checks as storage_check
 from fleet.storage.pool import QemuUser
 from tests.support.hosts.pci_bus import AUDIO, GPU, add_device

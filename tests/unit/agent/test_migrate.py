@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent import migrate
-from fleet.model.domain import StopCause
-from fleet.model.driver_errors import refused
-from fleet.model.operation import MigrationStep
+from fleet.model.domains.domain import StopCause
+from fleet.model.domains.driver_errors import refused
+from fleet.model.operations.operation import MigrationStep
 
 SYMPTOM = "libvirt: internal error: missing block job data for disk root"
 

@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 from fleet.agent.questions import answer_question
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 
 
 def test_variables_in_an_offline_pool_can_be_asked_for_again() -> None:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 from fleet.agent import sampler
 from fleet.measure import Paths, Reservations, ThisMachine
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.storage_pools import PoolSample
 
 
 def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):

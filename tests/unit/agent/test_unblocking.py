@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from fleet.agent import unblocking
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 
 
 def test_guest_that_resumes_during_the_earlier_stops_keeps_running(monkeypatch):

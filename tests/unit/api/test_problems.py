@@ -8,7 +8,8 @@ import pytest
 
 from fleet.api.problems import CODES, MEDIA_TYPE, of_error, problem
 from fleet.ledger.db.driver_errors import unavailable as database_unavailable
-from fleet.model import driver_errors, errors
+from fleet.model import errors
+from fleet.model.domains import driver_errors
 from fleet.queue.connection import unavailable as queue_unavailable
 
 # The status table of the requirements, plus our codes for HTTP-level errors: 405, 413 and 500.

@@ -14,8 +14,8 @@ from fleet.measure.gpu_file import read_gpu_file
 from fleet.measure.simulated_node import read_nodes
 from fleet.model.body_problems import problems_of
 from fleet.model.errors import InvalidRequest
+from fleet.model.instances.ssh_key import parse_ssh_keys
 from fleet.model.request import InstanceRequest, parse_placement_request
-from fleet.model.ssh_key import parse_ssh_keys
 from tests.support.api.instance_json import shown_instance
 from tests.support.api.scripted_api import scripted_api
 

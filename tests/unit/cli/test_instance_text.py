@@ -8,7 +8,7 @@ from fleet.cli import app
 from fleet.cli.instance_text import print_login, warn_if_moved_to_simulated
 from fleet.cli.output import Output, OutputFormat
 from fleet.client import Client
-from fleet.model.trial_node import TRIAL_LABELS
+from fleet.model.nodes.trial_node import TRIAL_LABELS
 from tests.support.api.instance_json import shown_instance
 
 INSTANCE = shown_instance(uuid="u", name="web", namespace="system", state="running", node="n1", image="tiny")

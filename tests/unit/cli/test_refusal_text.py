@@ -10,7 +10,7 @@ import pytest
 from fleet.cli.app import run
 from fleet.cli.durations import seconds_of
 from fleet.cli.refusal_text import describe_refusal
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
 from tests.support.api.scripted_api import scripted_api
 
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"

@@ -26,8 +26,8 @@ from fleet.client.instances import InstanceChanges, InstanceFields
 from fleet.client.namespaces import ClaimChanges, RotateOptions
 from fleet.client.networks import NetworkSettings
 from fleet.client.nodes import DrainOptions, EvacuateOptions, NodeFields, RebalanceOptions
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.inventory.nodes import NodeBody
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from fleet.config import ConfigError
 from fleet.config.device_file import read_device_file
-from fleet.model.device_file import DeviceEntry
+from fleet.model.hardware.device_file import DeviceEntry
 
 NVME = DeviceEntry(name="nvme", addresses=("0000:3b:00.0",))
 

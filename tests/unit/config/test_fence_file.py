@@ -4,8 +4,8 @@ import pytest
 
 from daemons import reconciler
 from fleet.config.fence_file import read_fence_file
-from fleet.model.config_value import ConfigError
-from fleet.model.fence_devices import parse_devices
+from fleet.model.config.config_value import ConfigError
+from fleet.model.fencing.fence_devices import parse_devices
 
 
 def problems(tmp_path, text):

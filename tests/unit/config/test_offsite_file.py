@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.config.offsite_file import read_offsite_file
-from fleet.model.config_value import ConfigError
+from fleet.model.config.config_value import ConfigError
 
 
 def test_restic_gets_its_variables_and_missing_counts_have_defaults(tmp_path):

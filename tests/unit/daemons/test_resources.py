@@ -8,8 +8,8 @@ from unittest.mock import Mock
 from daemons import resources
 from fleet.agent import panic_watch, scratch_watch
 from fleet.agent.sampler import RealNode
-from fleet.model.domain import DomainState
-from fleet.model.pool_setting import RbdLocation
+from fleet.model.domains.domain import DomainState
+from fleet.model.storage.pool_setting import RbdLocation
 
 
 def test_panicked_guest_is_resumed_without_the_worker_and_the_api(monkeypatch):

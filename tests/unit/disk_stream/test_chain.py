@@ -11,7 +11,7 @@ import pytest
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import DamagedDisk, StoredFile
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from tests.support.storage.stored_disks import chain_files, chain_of, qcow2_of, stored_file, sums_of
 
 

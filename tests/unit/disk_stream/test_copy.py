@@ -12,9 +12,9 @@ from fleet.disk_stream.copy import copy_blocks
 from fleet.disk_stream.nbd import Extent
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BLOCK_BYTES, SumsReader, SumsWriter
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB, MIB
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.incoming_disk import IncomingDisk
 from tests.support.storage.stored_disks import stored_file
 

@@ -12,7 +12,7 @@ from fleet.host_setup.apply import SETTINGS, apply
 from fleet.host_setup.check import check
 from fleet.host_setup.kernel import Kernel
 from fleet.host_setup.virtual_functions import existing
-from fleet.model.page_reservation import parse_reservation
+from fleet.model.hardware.page_reservation import parse_reservation
 from fleet.sysfs.pci import DEVICES
 from fleet.sysfs.topology import read_pages
 from tests.support.hosts.sysfs_tree import SysfsTree

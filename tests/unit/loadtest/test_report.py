@@ -14,7 +14,7 @@ from fleet.loadtest.live import LiveRun
 from fleet.loadtest.options import ReplayOptions
 from fleet.loadtest.replay import plan, publishing
 from fleet.loadtest.verify import lost_instances, oversold_gpus, oversold_nodes
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.simulation.scenario import Arrival, InstanceShape, NodeSpec
 from tests.support.api.load_stub import StubClient
 

@@ -10,8 +10,8 @@ import pytest
 from fleet.cli.commands.node import _local_registration
 from fleet.measure import read_gpu_file
 from fleet.measure.facts import GpuReading
-from fleet.model.config_value import ConfigError
-from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
+from fleet.model.config.config_value import ConfigError
+from fleet.model.hardware.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
 from fleet.services.inventory.nodes import NodeFields
 
 DECLARED = """\

@@ -15,8 +15,8 @@ from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, This
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS, contradictions, shortened
 from fleet.measure.sample import NodeSample, measure
-from fleet.model.config_value import ConfigError
-from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
+from fleet.model.config.config_value import ConfigError
+from fleet.model.hardware.gpu_report import HELD_BY, CardHolder, ReportedUnit
 from tests.support.hosts.pci_bus import GPU, add_device
 
 

@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 from fleet.measure.host_description import describe_host, main_address
-from fleet.model.host_description import HostDescription
+from fleet.model.nodes.host_description import HostDescription
 
 HEADER = "Iface\tDestination\tGateway\tFlags\n"
 DEFAULT_ON_BR0 = f"{HEADER}ceph\t0000010A\t00000000\t0001\nbr0\t00000000\t010200C0\t0003\n"

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 from fleet.measure import host_health
 from fleet.measure.facts import FilesystemFacts
 from fleet.measure.host_health import HostMeter
-from fleet.model import fullness
+from fleet.model.storage import fullness
 from fleet.time_limit import TimeLimit
 
 

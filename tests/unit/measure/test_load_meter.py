@@ -14,8 +14,8 @@ from fleet.measure.load_meter import LoadMeter
 from fleet.measure.sample import NodeSample
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import nodes_from
-from fleet.model.domain import Domain, DomainState
-from fleet.model.load import GuestCounters, GuestLoad, NodeLoad, NodeUse
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.nodes.load import GuestCounters, GuestLoad, NodeLoad, NodeUse
 
 UUID = "00000000-0000-4000-8000-000000000001"
 WEB = Domain(uuid=UUID, name="web", state=DomainState.RUNNING, vcpus=2, memory_mb=64, disk_gb=1, owned=True)

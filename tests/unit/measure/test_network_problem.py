@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.measure.network_problem import read_network_problem, read_offline_networks
-from fleet.model.network import parse_networks
+from fleet.model.networks.network import parse_networks
 
 
 @pytest.fixture

@@ -22,8 +22,8 @@ from fleet.measure.nvml import (
     profile_by_size,
     read_driver,
 )
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
-from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit, Unit, pci_address
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
+from fleet.model.hardware.gpu_report import HELD_BY, CardHolder, ReportedUnit, Unit, pci_address
 
 GPU_IS_LOST, NO_PERMISSION, UNKNOWN = 15, 4, 999
 NOT_SUPPORTED, NOT_FOUND = 3, 6

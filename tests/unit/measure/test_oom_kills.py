@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.measure.oom_kills import OomKills
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.domains.domain import Domain, DomainState, StopCause
 
 UUID = "00000000-0000-4000-8000-000000000001"
 WEB = Domain(uuid=UUID, name="web", state=DomainState.RUNNING, vcpus=2, memory_mb=64, disk_gb=1, owned=True)

@@ -2,8 +2,8 @@ from decimal import Decimal
 from threading import Event
 
 from fleet.measure import pools
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.pool import PoolSpace
 
 

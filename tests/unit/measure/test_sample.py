@@ -14,9 +14,9 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import Paths, Reservations
 from fleet.measure.facts import CpuCounts, HugePages, HybridCpus, MemoryFacts
 from fleet.measure.sample import NodeSample, measure
-from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
-from fleet.model.domain import Domain, DomainState
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.capacity.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.storage.footprints import guests_occupied_mb
 from tests.support.hosts.recorded_machine import RESERVED, RecordedMachine, _return_or_raise, a_filesystem
 

@@ -12,8 +12,8 @@ import pytest
 from fleet.agent.sampler import SimulatedNodes
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import SimulatedFleet, SimulatedNode, nodes_from, read_nodes
-from fleet.model.config_value import ConfigError
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.config.config_value import ConfigError
+from fleet.model.domains.domain_spec import DomainSpec
 
 SMALL: dict[str, Any] = {"name": "s1", "cpu_threads": 16, "memory_mb": 65536, "disk_gb": 1000}
 

@@ -12,20 +12,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fleet.model.affinity import (
+from fleet.model.base.arch import effective_arch, parse_arch
+from fleet.model.errors import InvalidRequest
+from fleet.model.hardware.gpu import ambiguous_kind, parse_profile, supports_mig
+from fleet.model.input_errors import PROBLEMS_MAX
+from fleet.model.request import InstanceRequest, PlacementRequest, parse_placement_request
+from fleet.model.scheduling.affinity import (
     DEPRECATED_NOTE,
     RESERVED,
     AffinitySpec,
     TagMatch,
     parse_affinity,
 )
-from fleet.model.arch import effective_arch, parse_arch
-from fleet.model.errors import InvalidRequest
-from fleet.model.gpu import ambiguous_kind, parse_profile, supports_mig
-from fleet.model.input_errors import PROBLEMS_MAX
-from fleet.model.labels import parse_pair, selector_text
-from fleet.model.request import InstanceRequest, PlacementRequest, parse_placement_request
-from fleet.model.rules import (
+from fleet.model.scheduling.labels import parse_pair, selector_text
+from fleet.model.scheduling.rules import (
     GROUP_DEPTH_MAX,
     RULES_MAX,
     instance_pairs,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from fleet.model.decision import Decision
 from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
 from tests.documents import a_document, a_request

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
-from fleet.model.resources import DimensionFigure
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
+from fleet.model.capacity.resources import DimensionFigure
 from fleet.placement.columns import Indexes
 from fleet.placement.walk import Refresh, Try, Walk
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fleet.model.decision import Decision
+from fleet.model.scheduling.decision import Decision
 from tests.documents import a_node
 from tests.unit.placement.decisions import Form, decision_on
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from fleet.model.admission import Busy, Refused, Stage
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.admission import Busy, Refused, Stage
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest
 from fleet.placement.choice import as_tried
 from fleet.placement.cluster_view import ClusterView

@@ -6,10 +6,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory
-from fleet.model.node import CapacityRow, NodeRecord
-from fleet.model.resources import Amounts, Limits
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory
+from fleet.model.nodes.node import CapacityRow, NodeRecord
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import UNKNOWN, UNLIMITED
 from tests.documents import a_node

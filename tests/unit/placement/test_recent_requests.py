@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from fleet.model.gpu_inventory import owned_units
+from fleet.model.hardware.gpu_inventory import owned_units
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.mix import SHAPES_MAX, Shape
 from fleet.placement.recent_requests import (

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from fleet.model.operation import OperationGroup
+from fleet.model.operations.operation import OperationGroup
 from fleet.queue.slots import BACKLOG_MAX, Delivery, Phase, Slots
 
 NOISY = OperationGroup("noisy", urgent=False)

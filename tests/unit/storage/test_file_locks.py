@@ -6,7 +6,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.file_locks import require_unlocked
 
 

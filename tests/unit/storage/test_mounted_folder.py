@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.storage import mounted_folder as storage_folder
 from fleet.storage.mounted_folder import MountedFolder
 

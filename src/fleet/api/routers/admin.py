@@ -30,11 +30,11 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import short_ids
 from fleet.ledger.records.history import audit_names
 from fleet.model.body_problems import StrictModel
-from fleet.model.config_groups import CLUSTER_GROUPS
+from fleet.model.config.config_groups import CLUSTER_GROUPS
 from fleet.model.custom_resources import is_custom
 from fleet.model.input_errors import kind_of
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.storage_pools import pool_of
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.storage.storage_pools import pool_of
 from fleet.services.explaining.decisions import with_instances
 from fleet.services.monitoring import hardware_map, overview, views
 from fleet.services.runtime import cluster_config

@@ -8,7 +8,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records.control_plane import leases, reconcilers
-from fleet.model.condition import ObjectType, Severity
+from fleet.model.conditions.condition import ObjectType, Severity
 from fleet.services.conditions import listing, of_servers
 from fleet.services.monitoring import attention, expiring
 

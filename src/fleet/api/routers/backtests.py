@@ -13,7 +13,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records.history import backtests
 from fleet.ledger.records.history.backtests import BacktestState
-from fleet.model.backtest import BacktestRequest
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.backtest import jobs
 
 router = make_router("backtests", "/admin/backtests")

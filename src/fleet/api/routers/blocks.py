@@ -11,8 +11,8 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import blocks
-from fleet.model.blocks import BlockState
 from fleet.model.body_problems import StrictModel
+from fleet.model.fencing.blocks import BlockState
 from fleet.model.input_errors import invalid
 from fleet.services.recovery import unblocking
 

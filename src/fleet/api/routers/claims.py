@@ -14,8 +14,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import AMOUNT_MAX, Amounts
 from fleet.model.custom_resources import LimitChanges
-from fleet.model.resources import AMOUNT_MAX, Amounts
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context

@@ -34,11 +34,11 @@ from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
-from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.image import Firmware
 from fleet.model.request import Name
+from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.access.names import matches

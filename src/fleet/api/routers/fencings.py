@@ -13,7 +13,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.ledger.nodes import fencings
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
-from fleet.model.fencing import FenceAction, FencingState, Power
+from fleet.model.fencing.fencing import FenceAction, FencingState, Power
 from fleet.model.request import Name
 from fleet.services.fencing import fence
 

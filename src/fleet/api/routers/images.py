@@ -33,11 +33,11 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.errors import Conflict, FleetError, NoSuch, Unauthenticated
 from fleet.model.image import Firmware, Image, ImageFormat, without_queries
 from fleet.model.input_errors import invalid
 from fleet.model.request import Arch, Name
-from fleet.model.resources import AMOUNT_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import boot_check, copies, mirror, registry

@@ -21,7 +21,7 @@ from fleet.api.schemas import ResponseModel, ShownState, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger.records.requests.group_turns import TURN_SECONDS
 from fleet.model.errors import GroupInProgress
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.placement.explain.brief import brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller

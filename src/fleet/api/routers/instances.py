@@ -40,10 +40,10 @@ from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Forbidden, NoSuch
-from fleet.model.guest_warnings import guest_warnings, is_quick_to_check
+from fleet.model.instances.guest_warnings import guest_warnings, is_quick_to_check
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name, Reason
-from fleet.model.update import InstanceUpdate
 from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller

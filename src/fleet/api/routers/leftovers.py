@@ -13,8 +13,8 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.capacity import cluster
-from fleet.model.leftovers import ID_PATTERN, Leftover, LeftoverOrigin
 from fleet.model.request import Name
+from fleet.model.storage.leftovers import ID_PATTERN, Leftover, LeftoverOrigin
 from fleet.services.leftovers import catalogue
 
 router = make_router("nodes", "/storage/leftovers")

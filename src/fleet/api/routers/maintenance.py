@@ -12,10 +12,16 @@ from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.model.body_problems import StrictModel
-from fleet.model.labels import parse_labels
-from fleet.model.maintenance import SETTLE_SECONDS_DEFAULT, SETTLE_SECONDS_MAX, Maintenance, MaintenanceState, Options
 from fleet.model.request import Name, ShutdownSeconds
-from fleet.model.task import TaskState
+from fleet.model.scheduling.labels import parse_labels
+from fleet.model.tasks.maintenance import (
+    SETTLE_SECONDS_DEFAULT,
+    SETTLE_SECONDS_MAX,
+    Maintenance,
+    MaintenanceState,
+    Options,
+)
+from fleet.model.tasks.task import TaskState
 from fleet.services.tasks import maintenance
 
 router = make_router("tasks", "/maintenance")

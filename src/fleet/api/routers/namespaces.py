@@ -19,9 +19,9 @@ from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NotFound
 from fleet.model.request import Name
-from fleet.model.resources import Amounts
 from fleet.release import RELEASE
 from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator

@@ -13,8 +13,8 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, Timestamp, source
 from fleet.model.body_problems import StrictModel
-from fleet.model.cluster_network import ClusterNetwork, DnsServers, Exclusions, Namespaces, Prefix, Range
-from fleet.model.fixed_addresses import HostAddress
+from fleet.model.networks.cluster_network import ClusterNetwork, DnsServers, Exclusions, Namespaces, Prefix, Range
+from fleet.model.networks.fixed_addresses import HostAddress
 from fleet.services.access import networks
 
 router = make_router("networks", "/networks")

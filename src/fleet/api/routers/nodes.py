@@ -19,23 +19,23 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import blocks, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.model import pressure
-from fleet.model.blocks import Block
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.capacity.supply import Declarer, sums_of
 from fleet.model.custom_resources import is_custom
 from fleet.model.errors import Conflict
-from fleet.model.figures import memory_shortfall_of
-from fleet.model.gpu_declaration import InventoryBody
-from fleet.model.gpu_report import Unit
-from fleet.model.host_description import HostDescription
+from fleet.model.fencing.blocks import Block
+from fleet.model.fencing.node_return import ReturnState
+from fleet.model.hardware.gpu_declaration import InventoryBody
+from fleet.model.hardware.gpu_report import Unit
 from fleet.model.input_errors import invalid
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.node_return import ReturnState
+from fleet.model.nodes import pressure
+from fleet.model.nodes.figures import memory_shortfall_of
+from fleet.model.nodes.host_description import HostDescription
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.nodes.sample import hardware_problems
 from fleet.model.request import Name
-from fleet.model.resources import Amounts, Limits
-from fleet.model.sample import hardware_problems
-from fleet.model.supply import Declarer, sums_of
-from fleet.model.task import PARALLEL, PARALLEL_MAX
+from fleet.model.tasks.task import PARALLEL, PARALLEL_MAX
 from fleet.services.audit.adopt import adopt
 from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes

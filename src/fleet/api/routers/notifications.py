@@ -8,7 +8,7 @@ from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.model.body_problems import StrictModel
-from fleet.model.condition import MUTE_SECONDS_MAX
+from fleet.model.conditions.condition import MUTE_SECONDS_MAX
 from fleet.services.conditions import listing
 from fleet.services.monitoring import expiring
 from fleet.services.notifications import target_tests

@@ -15,8 +15,8 @@ from fleet.ledger.records import instances, operations
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.migration import PAUSE_SECONDS_MAX
-from fleet.model.operation import OperationView
+from fleet.model.operations.migration import PAUSE_SECONDS_MAX
+from fleet.model.operations.operation import OperationView
 from fleet.model.request import Name
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context

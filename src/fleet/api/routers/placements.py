@@ -18,13 +18,13 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.model.body_problems import StrictModel, problems_of
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
 from fleet.model.data_disks import DATA_DISKS_MAX, PoolName
 from fleet.model.input_errors import invalid, refusal_of, shown
-from fleet.model.labels import LABELS_MAX, parse_pair
-from fleet.model.network import NETWORKS_MAX
+from fleet.model.networks.network import NETWORKS_MAX
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
-from fleet.model.resources import AMOUNT_MAX
+from fleet.model.scheduling.labels import LABELS_MAX, parse_pair
 from fleet.model.spelling import did_you_mean
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.explain.ruled_out import stage_words

@@ -12,8 +12,8 @@ from fleet.api.routers.claims import Limit
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.quota import Quota, only_resources
 from fleet.model.custom_resources import QuotaChanges
-from fleet.model.quota import Quota, only_resources
 from fleet.services.access import quotas
 
 router = make_router("quotas")

@@ -13,8 +13,8 @@ from fleet.ledger.records.task_state import tasks
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest
-from fleet.model.task import TaskKind
-from fleet.model.task_params import MakeRoomDetails
+from fleet.model.tasks.task import TaskKind
+from fleet.model.tasks.task_params import MakeRoomDetails
 from fleet.services.base.context import Context
 from fleet.services.tasks import make_room, relief, steps
 from fleet.services.tasks.rebalance import MOVES_MAX, preview

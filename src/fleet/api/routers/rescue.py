@@ -12,8 +12,8 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.model.body_problems import StrictModel
+from fleet.model.instances.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.request import Name
-from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.services.operations.power.rescue import rescue_instance
 from fleet.services.scheduling.place import Refusal
 

@@ -13,7 +13,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
-from fleet.model.json_schemas import DocumentedAs, RuleShape
+from fleet.model.base.json_schemas import DocumentedAs, RuleShape
 from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.monitoring.rule_check import broken_constraints

@@ -19,10 +19,10 @@ from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import BINARY
 from fleet.api.throttles import ScreenRequests
-from fleet.model import keyboard
 from fleet.model.body_problems import StrictModel
+from fleet.model.console import keyboard
+from fleet.model.console.keyboard import KeyPress
 from fleet.model.errors import DatabaseUnavailable, Forbidden
-from fleet.model.keyboard import KeyPress
 from fleet.services.access.authentication import CACHE_SECONDS
 from fleet.services.operations.node.keys import Typing
 from fleet.services.operations.node.screenshot import take_screenshot

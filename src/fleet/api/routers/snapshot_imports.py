@@ -16,15 +16,15 @@ from fleet.api.problems import errors
 from fleet.api.routers.disk_snapshots import NewName, SnapshotAnswer, answer_of
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import FILE_CONTENT, receive
-from fleet.model.arch import AMD64, ARM64, effective_arch
+from fleet.model.base.arch import AMD64, ARM64, effective_arch
 from fleet.model.body_problems import StrictModel
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN, DiskName, DiskSize
-from fleet.model.disk_snapshot import Content
 from fleet.model.disks import ROOT, Disk
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.model.request import CPUS_MAX, Arch, Name
-from fleet.model.resources import AMOUNT_MAX
+from fleet.model.snapshots.disk_snapshot import Content
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context

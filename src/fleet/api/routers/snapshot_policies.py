@@ -16,14 +16,14 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.instance_queries.instance_search import UUID_FILTERS_MAX
 from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
+from fleet.model.base.daily_window import DailyWindow
+from fleet.model.base.json_schemas import without_defaults
 from fleet.model.body_problems import StrictModel
-from fleet.model.daily_window import DailyWindow
-from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.errors import NotFound
-from fleet.model.json_schemas import without_defaults
 from fleet.model.request import Name
-from fleet.model.snapshot_coverage import Cover, Coverage
-from fleet.model.snapshot_policy import CLUSTER, SnapshotPolicy
+from fleet.model.snapshots.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
+from fleet.model.snapshots.snapshot_coverage import Cover, Coverage
+from fleet.model.snapshots.snapshot_policy import CLUSTER, SnapshotPolicy
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context

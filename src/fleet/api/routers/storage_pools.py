@@ -9,7 +9,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
 from fleet.ledger.nodes import supplies
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.storage_pools import pool_of
+from fleet.model.storage.storage_pools import pool_of
 
 router = make_router("instances", "/storage-pools")
 

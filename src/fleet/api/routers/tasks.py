@@ -14,7 +14,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records.task_state import tasks
 from fleet.model.request import Name
-from fleet.model.task import DEADLINE_SECONDS_MAX, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task import DEADLINE_SECONDS_MAX, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.tasks import steps
 
 router = make_router("tasks", "/tasks")

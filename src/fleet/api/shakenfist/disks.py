@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator
 
-from fleet.model.arch import ARM64
+from fleet.model.base.arch import ARM64
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, SIZE_GB_MAX
 from fleet.model.guest_devices import DiskBus

@@ -8,13 +8,13 @@ from pydantic import Field, ValidationError
 
 from fleet.api.shakenfist import disks
 from fleet.api.shakenfist.disks import Disk, only
-from fleet.model.affinity import TagMatch
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.guest_devices import DiskBus, GuestFirmware
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, refusal_of, shown
+from fleet.model.instances.ssh_key import RFC4716_BEGIN, is_private_key
 from fleet.model.request import TAGS_MAX, InstanceRequest, Name
-from fleet.model.ssh_key import RFC4716_BEGIN, is_private_key
+from fleet.model.scheduling.affinity import TagMatch
 
 DEFAULT_VIDEO: Final = {"model": "cirrus", "memory": 16384}
 DEFAULT_CONFIGDRIVE: Final = "openstack-disk"

@@ -25,8 +25,8 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.guest_devices import DiskBus, GuestFirmware
 from fleet.model.image import Firmware
+from fleet.model.instances.update import affinity_of
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
-from fleet.model.update import affinity_of
 
 Sent = Mapping[str, Any]
 """The result of `CreateBody.record`."""

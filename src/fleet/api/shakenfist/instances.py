@@ -29,7 +29,7 @@ from fleet.ledger.records.queue import copies
 from fleet.ledger.records.requests import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
-from fleet.model.guest_warnings import guest_warnings
+from fleet.model.instances.guest_warnings import guest_warnings
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import Name
 from fleet.services.access import namespaces

@@ -15,8 +15,8 @@ from fleet.api.shakenfist.instance_view import metadata_of
 from fleet.ledger.records.requests import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import invalid
-from fleet.model.stored_request import StoredRequest
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.instances.update import InstanceUpdate
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.changes.update import update_instance

@@ -18,7 +18,7 @@ from fleet.api.shakenfist.lists import PAGE, in_pages, whole_list
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import NoSuch
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
 

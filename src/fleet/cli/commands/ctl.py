@@ -31,8 +31,8 @@ from fleet.cli.question import confirm_loss, has_terminal
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
+from fleet.model.base.timestamps import iso
 from fleet.model.spelling import did_you_mean
-from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:
     from fleet.ledger.checks.duplicate_addresses import DuplicateAddress

@@ -18,7 +18,7 @@ from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sorting import SortOptions
 from fleet.client.errors import reason
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "outcome", "code", "node", "namespace", "created_at", "summary")

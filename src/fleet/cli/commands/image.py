@@ -23,7 +23,7 @@ from fleet.client.file_body import FileBody
 from fleet.client.images import arch_of_file
 from fleet.client.routes import segment
 from fleet.client.transport import CHUNK_BYTES
-from fleet.model.arch import parse_arch
+from fleet.model.base.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
 from fleet.storage.formats.image_file import BadImage, check_new_initrd, read_new_facts
 

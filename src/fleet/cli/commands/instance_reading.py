@@ -14,7 +14,7 @@ from fleet.cli.pending import print_waits
 from fleet.cli.session import CliContext
 from fleet.cli.sorting import BY_NAME, SortOptions
 from fleet.cli.state_text import describe_state
-from fleet.model.short_ids import shortened
+from fleet.model.base.short_ids import shortened
 
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 TABLE_COLUMNS: Final = (*COLUMNS[:5], "address", *COLUMNS[5:])  # scripts count the columns of the other formats

@@ -18,7 +18,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.sorting import SortOptions
 from fleet.client import ApiError, NotFound
 from fleet.client.routes import segment, without_none
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 app = CommandGroup()
 keys = CommandGroup()

@@ -33,7 +33,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
-from fleet.model.resources import DIMENSIONS
+from fleet.model.capacity.resources import DIMENSIONS
 from fleet.names import SYSTEM
 
 app = CommandGroup()
@@ -176,8 +176,8 @@ def spawns(
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
     """Show a node's machine, use, guests, pools, NUMA cells and GPUs. --verbose adds its whole last sample."""
-    from fleet.model.domain import WITHOUT_PAGE_REPORTING
-    from fleet.model.sample import HARDWARE_PROBLEMS
+    from fleet.model.domains.domain import WITHOUT_PAGE_REPORTING
+    from fleet.model.nodes.sample import HARDWARE_PROBLEMS
 
     output = cli.output
     node = cli.api.get(_path(name))
@@ -222,7 +222,7 @@ def show(cli: CliContext, name: Name) -> None:
 def check(cli: CliContext, config: Config = None) -> None:
     """Check this hypervisor: KVM, firmware, KSM, storage, cores and devices. Run it as root; it needs no API."""
     from fleet.agent.host_check import check_host
-    from fleet.model.findings import OFFER, Verdict
+    from fleet.model.nodes.findings import OFFER, Verdict
 
     findings = list(check_host(settings_of(config)))
     if cli.output.is_human:

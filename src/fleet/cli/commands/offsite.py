@@ -12,7 +12,7 @@ from fleet.cli.flags import CommandGroup, one_of
 from fleet.cli.ledger_access import open_database, operator
 from fleet.cli.outcome import REFUSED
 from fleet.cli.session import CliContext
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
 
 if TYPE_CHECKING:
     from fleet.config.offsite_file import OffsiteFile

@@ -12,9 +12,9 @@ from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import name_as_typed, resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sorting import SortOptions
+from fleet.model.base.short_ids import shortened
+from fleet.model.base.timestamps import format_duration
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.short_ids import shortened
-from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")

@@ -42,11 +42,19 @@ from fleet.cli.sizes import (
 from fleet.cli.virtual_hardware import VIRTUAL_HARDWARE_OPTIONS, VirtualHardwareOptions, merge_options
 from fleet.client import NotFound
 from fleet.client.routes import without_none
+from fleet.model.capacity.resources import (
+    CELL_MEMORY,
+    CORES,
+    DIMENSIONS,
+    HUGE_PAGES,
+    LOCKED_MEMORY,
+    POOL_PREFIX,
+    noun_of,
+)
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
-from fleet.model.snapshot_coverage import PolicyUse
+from fleet.model.scheduling.labels import is_label
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
 from fleet.model.spelling import suggestion
 from fleet.names import SYSTEM
 from fleet.placement.explain.ruled_out import predicate, stage_words

@@ -15,7 +15,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.sizes import InvalidValue, absolute, new_cpus, new_disk_gb, new_memory_mb
 from fleet.cli.sorting import SortOptions
 from fleet.client.routes import without_none
-from fleet.model.resources import DIMENSIONS
+from fleet.model.capacity.resources import DIMENSIONS
 
 app = CommandGroup()
 UNLIMITED: Final = "unlimited"

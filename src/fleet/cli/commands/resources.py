@@ -9,8 +9,8 @@ from typer import Option
 from fleet.cli.output import Output, abridge, plain
 from fleet.cli.pool_text import print_pools
 from fleet.cli.session import CliContext
-from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 FIGURES: Final = (
     *("node", "state", "scheduling", "takes_instances", "takes_none_because", "sample_age_seconds"),

@@ -8,7 +8,7 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED
 from fleet.cli.output import abridge, note
 from fleet.cli.session import CliContext
-from fleet.model.siblings import APART
+from fleet.model.scheduling.siblings import APART
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "node", "constraint", "neighbours")

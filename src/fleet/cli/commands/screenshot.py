@@ -13,7 +13,7 @@ from fleet.cli.names import resolve_instance
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
-from fleet.model.keyboard import INTERVAL_MS_DEFAULT, INTERVAL_MS_MAX, INTERVAL_MS_MIN, KEY_CODES, PRESSES_MAX
+from fleet.model.console.keyboard import INTERVAL_MS_DEFAULT, INTERVAL_MS_MAX, INTERVAL_MS_MIN, KEY_CODES, PRESSES_MAX
 
 STANDARD_STREAM: Final = "-"
 KEYS_EXAMPLES: Final = f"""Examples:

@@ -16,8 +16,8 @@ from fleet.cli.session import CliContext
 from fleet.cli.sorting import SortOptions, natural_key
 from fleet.client import NotFound
 from fleet.client.routes import without_none
-from fleet.model.snapshot_coverage import Cover, Coverage
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
+from fleet.model.snapshots.snapshot_coverage import Cover, Coverage
 
 app = CommandGroup()
 ANY_TIME: Final = "any"

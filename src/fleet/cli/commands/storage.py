@@ -14,10 +14,10 @@ from fleet.cli.output import note, warn
 from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.cli.sorting import SortOptions
+from fleet.model.base.short_ids import abbreviates, is_short_id
+from fleet.model.base.timestamps import format_duration
 from fleet.model.input_errors import shown
-from fleet.model.leftovers import ID_PATTERN
-from fleet.model.short_ids import abbreviates, is_short_id
-from fleet.model.timestamps import format_duration
+from fleet.model.storage.leftovers import ID_PATTERN
 
 if TYPE_CHECKING:  # completion loads this module
     from fleet.client import Leftover

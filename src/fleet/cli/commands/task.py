@@ -15,7 +15,7 @@ from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError, WaitFailed
-from fleet.model.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")

@@ -13,8 +13,8 @@ from typing import Final
 from fleet.cli.disk_import import vmdk
 from fleet.cli.disk_import.formats import NetworkDisk, SourceDisk
 from fleet.cli.outcome import Misused
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.formats import qemu_img
 from fleet.storage.formats.image_file import BadImage, Facts, read_facts
 

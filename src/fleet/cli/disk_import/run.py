@@ -16,10 +16,10 @@ from fleet.cli.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.records import Snapshot
 from fleet.client.snapshots import ImportOptions, OnImportProgress, Snapshots
+from fleet.model.base.units import MIB
 from fleet.model.data_disks import DATA_DISKS_MAX, parse_disk_name
 from fleet.model.disks import ROOT
 from fleet.model.image import Firmware
-from fleet.model.units import MIB
 from fleet.storage.formats.image_file import boot_warnings
 
 WORK_DIR: Final = "/var/tmp"  # noqa: S108 - only the parent of a private folder; /tmp is often in memory

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from fleet.cli.guest_import.source_guest import BadGuest, Span, System
+from fleet.model.base.units import MIB
 from fleet.model.input_errors import shown
-from fleet.model.units import MIB
 
 BYTES_MAX: Final = 16 * MIB
 DEVICES_MAX: Final = 256  # of one kind

@@ -18,8 +18,8 @@ from fleet.cli.guest_import.source_guest import Digest, DiskData, DiskFile, Pack
 from fleet.cli.outcome import Misused
 from fleet.cli.steps import Steps
 from fleet.client.errors import reason
+from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
-from fleet.model.units import MIB
 from fleet.storage.formats.image_file import BadImage, Facts
 
 

@@ -21,8 +21,8 @@ from fleet.cli.guest_import.source_guest import (
     System,
     Unavailable,
 )
+from fleet.model.base.units import MIB
 from fleet.model.input_errors import shown
-from fleet.model.units import MIB
 
 _UNIT: Final = re.compile(r"(?:b|bytes?)|([kmgt])(b|ib)?")
 _KEYED_VARIABLES: Final = re.compile(r"\.ms\.|-ms-|secboot|snakeoil")

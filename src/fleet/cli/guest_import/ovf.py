@@ -14,8 +14,8 @@ from fleet.cli.guest_import.ovf_units import bytes_per
 from fleet.cli.guest_import.own_folder import Package
 from fleet.cli.guest_import.safe_xml import attribute_of, text_of
 from fleet.cli.guest_import.source_guest import BadGuest, GuestCard, SourceFirmware, SourceGuest, System
+from fleet.model.base.units import MIB
 from fleet.model.input_errors import shown
-from fleet.model.units import MIB
 
 # CIM's numbers for operating systems, which count only if the description has no name.
 _WINDOWS_IDS: Final = frozenset(map(str, (58, 67, *range(69, 78), 103, 105)))

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from fleet.cli.disk_import.file_names import folded
 from fleet.cli.guest_import.own_folder import Package, quoted
 from fleet.cli.guest_import.source_guest import BadGuest, PackedFile, Span, Unavailable
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -12,12 +12,12 @@ from fleet.cli.guest_import.card_map import map_cards
 from fleet.cli.guest_import.source_guest import BlankDisk, DiskData, GuestCard, GuestDisk, SourceGuest, Unavailable
 from fleet.cli.outcome import Misused
 from fleet.client.records import Network
-from fleet.model.arch import AMD64, ARM64
+from fleet.model.base.arch import AMD64, ARM64
+from fleet.model.base.units import GIB
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.disks import ROOT
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.request import NOTES_CHARACTERS_MAX
-from fleet.model.units import GIB
 from fleet.model.virtual_hardware import UTC_CLOCK, VirtualHardware
 
 DISK_NAME_LENGTH_MAX: Final = 20

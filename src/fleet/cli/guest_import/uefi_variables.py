@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from fleet.cli.disk_import import conversion
 from fleet.cli.guest_import.guest_disks import source_in_place
 from fleet.cli.guest_import.source_guest import SourceGuest, Unavailable
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.storage.formats.image_file import BadImage
 from fleet.storage.formats.uefi import first_variables, variable_store
 

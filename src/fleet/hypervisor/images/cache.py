@@ -24,11 +24,11 @@ from typing import IO, Final
 from urllib.error import HTTPError, URLError
 
 from fleet.image_http import SILENCE_SECONDS_MAX, holder_first, open_url
-from fleet.model.copy_deadline import CopyDeadline
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
 from fleet.model.image import Image, ImageFile, ImageFormat, without_queries
-from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
-from fleet.model.units import MIB
+from fleet.model.operations.copy_deadline import CopyDeadline
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.storage.files import rename_durably
 from fleet.storage.formats.image_file import BadImage, check_initrd, read_facts, read_iso_facts
 from fleet.storage.pool import UNUSED_IMAGE_SECONDS

@@ -11,8 +11,8 @@ from fleet.hypervisor.libvirt.connection import destroy
 from fleet.hypervisor.libvirt.disks.file_users import FileUsers
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.xml.domain import read_definition
-from fleet.model.driver_errors import refused
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
+from fleet.model.domains.driver_errors import refused
 
 
 def mark(lib: Any, domain: Any, folder: Path, names: Mapping[str, str]) -> None:

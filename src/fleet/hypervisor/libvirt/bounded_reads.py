@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
 from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.time_limit import TimeLimit
 

@@ -39,9 +39,9 @@ from typing import Any, Final, TypeVar
 from fleet.hypervisor.libvirt.host import TEST, Host, read_host
 from fleet.hypervisor.libvirt.lock_conflict import lock_conflict
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
-from fleet.model import power_limits
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled, never
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.operations.progress import Cancelled, never
+from fleet.model.power import power_limits
 from fleet.time_limit import in_thread
 
 T = TypeVar("T")

@@ -12,8 +12,8 @@ previous pass. So the remaining bytes fall to almost zero in every pass, even if
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.model.copy_deadline import CopyDeadline
-from fleet.model.progress import ProgressReport, Remainder
+from fleet.model.operations.copy_deadline import CopyDeadline
+from fleet.model.operations.progress import ProgressReport, Remainder
 
 SECONDS_PER_GIB: Final = 800  # of memory and copied disks
 

@@ -25,14 +25,14 @@ from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
-from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
-from fleet.model.fixed_addresses import names_only_mac
-from fleet.model.network import NetworkKind, NodeNetwork
-from fleet.model.progress import Progress, no_progress
-from fleet.model.secure_boot import UNCHECKED_KERNEL
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
+from fleet.model.domains.secure_boot import UNCHECKED_KERNEL
+from fleet.model.networks.fixed_addresses import names_only_mac
+from fleet.model.networks.network import NetworkKind, NodeNetwork
+from fleet.model.operations.progress import Progress, no_progress
+from fleet.model.power import power_limits
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import TPM_STATE
 from fleet.storage.listings import shared_listings

@@ -11,8 +11,8 @@ from fleet.hypervisor.libvirt.domain_states import SAVED, STOP_CAUSES, domain_st
 from fleet.hypervisor.libvirt.guest.pause import is_suspended, was_own_pause
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
-from fleet.model.domain import Domain, DomainState, StopCause
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import Domain, DomainState, StopCause
+from fleet.model.domains.driver_errors import HypervisorError
 
 SIZES_SECONDS: Final = 5.0
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 
 # virDomainState
 _STATES: Final = {

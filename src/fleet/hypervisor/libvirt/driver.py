@@ -70,26 +70,26 @@ from fleet.hypervisor.libvirt.rescue import GuestRescue
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
 from fleet.hypervisor.libvirt.xml.firmware import with_code
-from fleet.model import power_limits
-from fleet.model.abilities import Abilities
-from fleet.model.console_log import ConsolePart
-from fleet.model.disk_move import SwitchSigns
+from fleet.model.base.units import MIB
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.console.display import NoScreen
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.display import NoScreen
-from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
-from fleet.model.idleness import Activity
+from fleet.model.domains.domain import Domain, DomainRecord, MigrationEndpoint
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.image import Image
-from fleet.model.leftovers import PoolEntry, PoolPage
-from fleet.model.load import GuestCounters
-from fleet.model.network import NetworkKind, NodeNetwork
-from fleet.model.operation_params import Displacement
-from fleet.model.progress import Cancelled, Progress, never, no_progress
-from fleet.model.sizes import GuestSizes, Size
-from fleet.model.units import MIB
+from fleet.model.instances.sizes import GuestSizes, Size
+from fleet.model.networks.network import NetworkKind, NodeNetwork
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.load import GuestCounters
+from fleet.model.operations.operation_params import Displacement
+from fleet.model.operations.progress import Cancelled, Progress, never, no_progress
+from fleet.model.power import power_limits
+from fleet.model.power.idleness import Activity
+from fleet.model.storage.disk_move import SwitchSigns
+from fleet.model.storage.leftovers import PoolEntry, PoolPage
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES

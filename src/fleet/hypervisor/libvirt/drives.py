@@ -29,8 +29,8 @@ from fleet.hypervisor.libvirt.xml.virtual_hardware import (
     put_virtual_hardware,
     set_cdrom,
 )
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, refused
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.model.driver_errors import refused
-from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.domains.driver_errors import refused
+from fleet.model.networks.network import NetworkKind, NodeNetwork
 from fleet.storage.pool import QemuUser
 from fleet.sysfs.bridges import is_bridge, missing_uplink
 

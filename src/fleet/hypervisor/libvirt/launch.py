@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.host import has_room_for_native_io
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml
-from fleet.model import power_limits
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.progress import Progress, ProgressReport
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.operations.progress import Progress, ProgressReport
+from fleet.model.power import power_limits
 from fleet.time_limit import in_thread
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import re
 from pathlib import PurePath
 from typing import Final
 
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 
 # ENOLCK means that the storage has no locks at all, so waiting would not help.
 _CONFLICT: Final = re.compile(r'Failed to (?:get (?:shared )?"[^"]+" lock|lock byte \d+\b)(?!: No locks available)')

@@ -13,11 +13,11 @@ from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.connection import COPY_SECONDS, LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.domain_states import pause_reason
 from fleet.hypervisor.libvirt.guest.clock import set_clock
-from fleet.model import power_limits
-from fleet.model.copy_deadline import CopyDeadline
-from fleet.model.driver_errors import Fault, HypervisorError, refused
-from fleet.model.idleness import Activity
-from fleet.model.progress import Progress, ProgressReport, no_progress
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
+from fleet.model.operations.copy_deadline import CopyDeadline
+from fleet.model.operations.progress import Progress, ProgressReport, no_progress
+from fleet.model.power import power_limits
+from fleet.model.power.idleness import Activity
 from fleet.storage.files import require_room
 from fleet.time_limit import in_thread
 

@@ -12,7 +12,7 @@ from fleet.hypervisor.libvirt.rate_limits import change_limits
 from fleet.hypervisor.libvirt.xml.domain import metadata_in, with_record
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.hypervisor.libvirt.xml.rate_limits import limits_in
-from fleet.model.domain import DomainRecord
+from fleet.model.domains.domain import DomainRecord
 from fleet.model.rate_limits import RateLimits
 
 

@@ -39,9 +39,9 @@ from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_x
 from fleet.hypervisor.libvirt.xml.tpm import with_tpm
 from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
 from fleet.model.disks import ROOT, Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
-from fleet.model.hardware import Assignment
-from fleet.model.progress import ProgressReport
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.model.hardware.hardware import Assignment
+from fleet.model.operations.progress import ProgressReport
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import in_thread
 

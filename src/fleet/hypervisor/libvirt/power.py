@@ -14,10 +14,10 @@ from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.guest.pause import expiry_of_pause
 from fleet.hypervisor.libvirt.guest.shutdown import ShutdownRequests
 from fleet.hypervisor.libvirt.host import TEST
-from fleet.model import power_limits
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled, Progress, no_progress
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.operations.progress import Cancelled, Progress, no_progress
+from fleet.model.power import power_limits
 from fleet.model.shutdown import CutCause
 
 GUEST_SECONDS: Final = 5.0

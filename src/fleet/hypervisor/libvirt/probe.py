@@ -19,10 +19,10 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.interfaces import Interface
-from fleet.model.network import NodeNetwork
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.networks.interfaces import Interface
+from fleet.model.networks.network import NodeNetwork
 from fleet.storage.home import GuestHome
 from fleet.storage.pools import volumes_in
 

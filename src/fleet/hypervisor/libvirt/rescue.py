@@ -30,15 +30,22 @@ from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import RESCUE_MARK, GuestFiles, metadata_in
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.hypervisor.libvirt.xml.rescue import rescue_xml
-from fleet.model import power_limits
 from fleet.model.disks import ROOT
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import (
+    Fault,
+    HypervisorError,
+    file_errors,
+    raise_if_cancelled,
+    refused,
+    unfit_request,
+)
+from fleet.model.domains.secure_boot import UNCHECKED_KERNEL
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
-from fleet.model.progress import Cancelled, Progress, ProgressReport
-from fleet.model.rescue import Rescue
-from fleet.model.secure_boot import UNCHECKED_KERNEL
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport
+from fleet.model.power import power_limits
+from fleet.model.power.rescue import Rescue
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import RESCUE_SEED

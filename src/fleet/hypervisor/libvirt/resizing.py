@@ -22,8 +22,8 @@ from fleet.hypervisor.libvirt.xml.domain import STATS_SECONDS, can_unplug_vcpus,
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, metadata_of
 from fleet.hypervisor.libvirt.xml.hardware import gpus_in, put_hardware
 from fleet.model.disks import ROOT
-from fleet.model.progress import Cancelled, never
-from fleet.model.sizes import GuestSizes, Size, live_size
+from fleet.model.instances.sizes import GuestSizes, Size, live_size
+from fleet.model.operations.progress import Cancelled, never
 from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger
 

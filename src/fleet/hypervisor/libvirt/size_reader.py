@@ -11,8 +11,8 @@ from fleet.hypervisor.libvirt.disks.changes import stored_bytes
 from fleet.hypervisor.libvirt.disks.sizes import DiskSizes
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.sizes import GuestSizes
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.instances.sizes import GuestSizes
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import TimeLimit
 

@@ -25,19 +25,26 @@ from fleet.hypervisor.disk_rules import disk_in_use, lacks_file, require_data_di
 from fleet.hypervisor.simulated.disks import SimulatedDisk
 from fleet.hypervisor.simulated.faults import Call, FaultPlan, Wait
 from fleet.hypervisor.simulated.state import SimulatedState, read_state, write_state
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
-from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
-from fleet.model.guest_info import GuestInfo
-from fleet.model.idleness import Activity
+from fleet.model.domains.domain import Domain, DomainRecord, DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import (
+    Fault,
+    HypervisorError,
+    file_errors,
+    raise_if_cancelled,
+    refused,
+    unfit_request,
+)
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.present_virtual_hardware import as_fact
 from fleet.model.image import Image
-from fleet.model.present_virtual_hardware import as_fact
-from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
+from fleet.model.instances.sizes import GuestSizes, Size
+from fleet.model.instances.stored_request import only_fields
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport, never, no_progress
+from fleet.model.power.idleness import Activity
 from fleet.model.shutdown import CutCause
-from fleet.model.sizes import GuestSizes, Size
-from fleet.model.stored_request import only_fields
-from fleet.model.units import GIB
 from fleet.storage.incoming import receive_file
 from fleet.storage.incoming_disk import IncomingDisk
 

@@ -5,8 +5,8 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, Field, StrictBool, ValidationError
 
-from fleet.model.config_value import ConfigError, ConfigProblem
-from fleet.model.driver_errors import Fault
+from fleet.model.config.config_value import ConfigError, ConfigProblem
+from fleet.model.domains.driver_errors import Fault
 
 Call = Literal[
     "domains",

@@ -8,11 +8,11 @@ from typing import Final
 
 from fleet.hypervisor.disk_rules import asleep
 from fleet.model.disks import ROOT, Disk, disks_from_json
-from fleet.model.domain import Domain, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
-from fleet.model.sizes import GuestSizes, Size, live_size
-from fleet.model.stored_request import without_fields
+from fleet.model.domains.domain import Domain, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.instances.sizes import GuestSizes, Size, live_size
+from fleet.model.instances.stored_request import without_fields
 from fleet.model.virtual_hardware import without_empty_end
 
 FORMAT: Final = 1

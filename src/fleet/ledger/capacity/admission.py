@@ -67,14 +67,14 @@ from fleet.ledger.quotas import quota_counters, quota_guard
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.instance_queries import identities, instance_names, watches
 from fleet.ledger.records.requests import idempotency
-from fleet.model.address_dependencies import floating_addresses
-from fleet.model.admission import Admitted, Busy, Refused, Stage
-from fleet.model.hardware import options_of
+from fleet.model.capacity.admission import Admitted, Busy, Refused, Stage
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
+from fleet.model.hardware.hardware import options_of
 from fleet.model.lifecycle import Origin
-from fleet.model.neighbour_rules import Break
+from fleet.model.networks.address_dependencies import floating_addresses
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
-from fleet.model.supply import Need
+from fleet.model.scheduling.neighbour_rules import Break
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
 UNGUARDED = "instance placed without capacity guard"

@@ -8,8 +8,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row
 from fleet.ledger.nodes.neighbours import TAGS_AND_STATE
 from fleet.ledger.records.instance_queries import watches
-from fleet.model.admission import Charge
-from fleet.model.neighbour_rules import NeighbourRules
+from fleet.model.capacity.admission import Charge
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
 
 PAGE = Sql(f"""
     SELECT ch.*, {TAGS_AND_STATE}, {watches.RULES}

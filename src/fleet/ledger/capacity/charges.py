@@ -6,9 +6,9 @@ from collections.abc import Collection, Sequence
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, WideSelect, amounts_of, each, from_row, to_json
-from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import GpuRequest, is_gpu
-from fleet.model.supply import Holding
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.supply import Holding
+from fleet.model.hardware.gpu_inventory import GpuRequest, is_gpu
 
 GROUPED_CHARACTERS_MAX = 120  # MariaDB groups a short text in memory, but a whole JSON column on disk
 

@@ -10,9 +10,9 @@ from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.claims import claim_views, resource_limits
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import AddCharge, Guards, Rollback
-from fleet.model.admission import Refused, Stage
-from fleet.model.payer import hard_resource_limits
-from fleet.model.resources import DimensionFigure, figures_of_added
+from fleet.model.capacity.admission import Refused, Stage
+from fleet.model.capacity.payer import hard_resource_limits
+from fleet.model.capacity.resources import DimensionFigure, figures_of_added
 
 Exceeded = dict[Admission, tuple[DimensionFigure, ...]]
 

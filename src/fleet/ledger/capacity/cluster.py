@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Record, Sql, amounts_of, each, from_row
+from fleet.model.capacity.payer import Headroom
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.model.errors import InvariantViolation
-from fleet.model.payer import Headroom
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 
 UNUSED = each("""(SELECT COALESCE(SUM({greatest}(0, limit_# - used_#)), 0)
     FROM namespace_claims WHERE folded = 0) AS claims_unused_#""")

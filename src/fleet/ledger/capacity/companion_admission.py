@@ -12,7 +12,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import admission, locked_rules, storages
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Plan, ReserveCharge, Rollback
-from fleet.model.admission import RuleBroken
+from fleet.model.capacity.admission import RuleBroken
 
 
 def reserve(conn: Connection, plans: Sequence[Plan]) -> None:

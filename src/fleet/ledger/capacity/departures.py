@@ -1,5 +1,6 @@
-"""The counters of what has left a node since its sample began (`model/departures.py`). They mirror `pending.py`.
+"""The counters of what has left a node since its sample began (`model/capacity/departures.py`).
 
+They mirror `pending.py`.
 The statement that credits the node adds to them, so a release costs no further round trip. A sample need not reset
 them: they count only while `departed_at` lies between the beginning of the sample and the present.
 """
@@ -9,8 +10,8 @@ from dataclasses import dataclass, fields, replace
 from typing import Final
 
 from fleet.ledger.db.statements import Record, Source, Sql, each
-from fleet.model.departures import Departed
-from fleet.model.resources import Amounts
+from fleet.model.capacity.departures import Departed
+from fleet.model.capacity.resources import Amounts
 
 RECENT_MAX: Final = 100  # nodes; the others wait for their next sample
 

@@ -7,13 +7,13 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.db.statements import Source
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import disk_identity, storage_pools
-from fleet.model.admission import Charge
-from fleet.model.disk_identity import DiskIds
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import needs_keeping
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.errors import Conflict
-from fleet.model.resources import Amounts
-from fleet.model.supply import needs_keeping
+from fleet.model.storage import disk_identity, storage_pools
+from fleet.model.storage.disk_identity import DiskIds
 
 
 def plan_for(

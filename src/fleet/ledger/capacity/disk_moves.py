@@ -10,9 +10,9 @@ from fleet.ledger.capacity import charges, disk_charges
 from fleet.ledger.db.statements import Source
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import storage_pools
-from fleet.model.disk_move import DiskMove, MovePhase
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.storage import storage_pools
+from fleet.model.storage.disk_move import DiskMove, MovePhase
 
 
 def recording(db: Source, instance: InstanceView, move: DiskMove, *, charges_spare: bool) -> Plan:

@@ -13,9 +13,9 @@ from fleet.ledger.capacity import cluster, lost_overcommit, payer, survival_proo
 from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.db.statements import Record, Source, Sql, each
 from fleet.ledger.plan import Growth, Outdated, Rollback
-from fleet.model.admission import Refused, Stage
-from fleet.model.capacity import reserve_headroom
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, DimensionFigure
+from fleet.model.capacity.admission import Refused, Stage
+from fleet.model.capacity.capacity import reserve_headroom
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, DimensionFigure
 
 LOCK = Sql("SELECT id FROM cluster_capacity WHERE id = 1 {for_update}")
 _FREE = "usable * {greatest}(0, COALESCE(limit_# - used_#, 0))"

@@ -18,8 +18,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.nodes.supplies import IS_GPUS
 from fleet.ledger.records import events
-from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import (
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.supply import CounterKey, Holding
+from fleet.model.hardware.gpu_inventory import (
     GPUS,
     GpuDevice,
     GpuInventory,
@@ -29,8 +30,7 @@ from fleet.model.gpu_inventory import (
     name_of,
     profile_of,
 )
-from fleet.model.gpu_report import HELD_BY, IOMMU_GROUP, ReportedUnit, Unit
-from fleet.model.supply import CounterKey, Holding
+from fleet.model.hardware.gpu_report import HELD_BY, IOMMU_GROUP, ReportedUnit, Unit
 
 CORRECTED = "gpus of an instance corrected"
 CANNOT_BIND = "gpus of an instance cannot be bound"

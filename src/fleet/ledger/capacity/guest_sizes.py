@@ -8,12 +8,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import storage_pools
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import with_root
-from fleet.model.hardware import locked_mb_of, needs_locking
-from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes
+from fleet.model.hardware.hardware import locked_mb_of, needs_locking
+from fleet.model.instances.sizes import GuestSizes
+from fleet.model.storage import storage_pools
 
 
 def chargeable(instance: InstanceView, sizes: GuestSizes) -> GuestSizes:

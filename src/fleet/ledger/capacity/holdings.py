@@ -14,12 +14,12 @@ from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.nodes import supplies
 from fleet.ledger.plan import GuardRefused
-from fleet.model.admission import Charge, Stage
-from fleet.model.gpu_inventory import NO_GPUS, is_gpu
-from fleet.model.hardware import with_open_reserves
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.stock import Stock
-from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, Supply, counter_of, use_of, with_shared_use
+from fleet.model.capacity.admission import Charge, Stage
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import NO_NODE, CounterKey, Holding, Need, Supply, counter_of, use_of, with_shared_use
+from fleet.model.hardware.gpu_inventory import NO_GPUS, is_gpu
+from fleet.model.hardware.hardware import with_open_reserves
 
 _KEY = "node_id = :node_id AND name = :name AND part = :part"
 # `total` comes with the request, because each node compares a shared counter with its own.

@@ -10,9 +10,9 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model import capacity
-from fleet.model.hardware import locked_mb_of
-from fleet.model.supply import Holding
+from fleet.model.capacity import capacity
+from fleet.model.capacity.supply import Holding
+from fleet.model.hardware.hardware import locked_mb_of
 
 SET_LIMIT = node_rows.update_of(["limit_memory_mb"])
 

@@ -13,8 +13,8 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import watches
-from fleet.model.admission import Charge
-from fleet.model.neighbour_rules import Break
+from fleet.model.capacity.admission import Charge
+from fleet.model.scheduling.neighbour_rules import Break
 
 BREAKS = "instance breaks a constraint of a neighbour"
 BROKEN = "constraint broken by a neighbour"

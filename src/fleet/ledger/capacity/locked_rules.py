@@ -5,8 +5,8 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.rule_scope import Change, RuleScope
 from fleet.ledger.plan import AddCharge, Arrival, Plan, Rollback
 from fleet.ledger.records.instance_queries import watches
-from fleet.model.admission import Busy, RuleBroken
-from fleet.model.neighbour_rules import Break
+from fleet.model.capacity.admission import Busy, RuleBroken
+from fleet.model.scheduling.neighbour_rules import Break
 from fleet.placement.rules import Constraints
 
 Refusal = Busy | RuleBroken

@@ -22,10 +22,10 @@ from fleet.ledger.claims import claim_charges, resource_limits
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.plan import GuardRefused, Rollback
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.admission import Refused, Stage
-from fleet.model.capacity import lost_overcommit_mb
-from fleet.model.payer import other_claims_figure, overcommit_figure
-from fleet.model.resources import LOCKED_MEMORY, Amounts
+from fleet.model.capacity.admission import Refused, Stage
+from fleet.model.capacity.capacity import lost_overcommit_mb
+from fleet.model.capacity.payer import other_claims_figure, overcommit_figure
+from fleet.model.capacity.resources import LOCKED_MEMORY, Amounts
 
 READ_CLUSTER = Sql("SELECT * FROM cluster_capacity WHERE id = 1")
 

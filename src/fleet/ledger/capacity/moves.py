@@ -16,13 +16,13 @@ from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.instances import ROOT_POOL
-from fleet.model.admission import Charge, Refused, Stage
+from fleet.model.capacity.admission import Charge, Refused, Stage
+from fleet.model.capacity.quota import change_between
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Holding, totals_of
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.hardware import exclusive_of, options_of
-from fleet.model.quota import change_between
-from fleet.model.resources import Amounts
-from fleet.model.storage_pools import resource_name
-from fleet.model.supply import Holding, totals_of
+from fleet.model.hardware.hardware import exclusive_of, options_of
+from fleet.model.storage.storage_pools import resource_name
 
 PAY_AHEAD = Sql(f"UPDATE charges SET {each('ahead_# = :#')} WHERE id = :id")
 ARRIVE = Sql("""

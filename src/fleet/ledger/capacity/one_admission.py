@@ -16,12 +16,12 @@ from fleet.ledger.capacity import charges, locked_neighbours
 from fleet.ledger.capacity.storages import Mount
 from fleet.ledger.plan import AddCharge, Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
-from fleet.model.admission import NOTHING, Admitted, Charge
-from fleet.model.gpu_inventory import GPUS, is_gpu
-from fleet.model.hardware import exclusive_of
-from fleet.model.neighbour_rules import Break
-from fleet.model.resources import Amounts, DimensionFigure
-from fleet.model.supply import Holding, totals_of
+from fleet.model.capacity.admission import NOTHING, Admitted, Charge
+from fleet.model.capacity.resources import Amounts, DimensionFigure
+from fleet.model.capacity.supply import Holding, totals_of
+from fleet.model.hardware.gpu_inventory import GPUS, is_gpu
+from fleet.model.hardware.hardware import exclusive_of
+from fleet.model.scheduling.neighbour_rules import Break
 
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)

@@ -12,8 +12,8 @@ from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Growth, GuardRefused
 from fleet.ledger.records import events
-from fleet.model.admission import Stage
-from fleet.model.resources import Amounts, DimensionFigure
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.resources import Amounts, DimensionFigure
 
 OVER_CLAIM = "placement admitted over namespace capacity claim"
 

@@ -4,9 +4,9 @@ That is all of a draft, of an incoming charge, and of a charge that settled when
 other charge it is the growth since then. The rule exists as SQL for sums, and in Python for one charge.
 """
 
-from fleet.model import capacity
-from fleet.model.admission import Charge
-from fleet.model.resources import Amounts
+from fleet.model.capacity import capacity
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import Amounts
 
 DIMENSIONS = ("memory_mb", "disk_gb")
 # For `each`. `ch` is a charge, and `c` the capacity row of its node.

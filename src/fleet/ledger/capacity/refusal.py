@@ -7,8 +7,8 @@ from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, decimal_of
 from fleet.ledger.plan import Growth, GuardRefused, Guards, Plan
-from fleet.model.admission import Refused, Stage
-from fleet.model.resources import DIMENSIONS, DimensionFigure
+from fleet.model.capacity.admission import Refused, Stage
+from fleet.model.capacity.resources import DIMENSIONS, DimensionFigure
 
 NODE = Sql("SELECT c.*, {now} - c.sample_at AS age_us FROM scheduler_node_capacity c WHERE node_id = :node_id")
 

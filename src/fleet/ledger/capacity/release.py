@@ -16,9 +16,9 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
-from fleet.model.admission import NOTHING, Charge
-from fleet.model.quota import change_between
-from fleet.model.resources import DIMENSIONS, Amounts
+from fleet.model.capacity.admission import NOTHING, Charge
+from fleet.model.capacity.quota import change_between
+from fleet.model.capacity.resources import DIMENSIONS, Amounts
 
 RELEASED = "instance placement released"
 CLAMPED = "capacity counter clamped at zero"

@@ -9,7 +9,7 @@ from fleet.ledger.capacity import disk_moves
 from fleet.ledger.db.statements import Source
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model.rescue import Rescue
+from fleet.model.power.rescue import Rescue
 
 
 def beginning(db: Source, instance: InstanceView, rescue: Rescue) -> Plan:

@@ -14,10 +14,10 @@ from fleet.ledger.capacity.release import Credits
 from fleet.ledger.db.statements import Sql, columns_of, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import ResizeCharge, Rollback
-from fleet.model import capacity
-from fleet.model.admission import AlreadyPlaced, Charge, Refused, Stage
-from fleet.model.resources import CELL_VCPUS, Amounts
-from fleet.model.supply import Holding, Need, totals_of
+from fleet.model.capacity import capacity
+from fleet.model.capacity.admission import AlreadyPlaced, Charge, Refused, Stage
+from fleet.model.capacity.resources import CELL_VCPUS, Amounts
+from fleet.model.capacity.supply import Holding, Need, totals_of
 
 REWRITE = Sql(f"""
     UPDATE charges SET {each("# = :#, grown_# = :grown_#")}, holdings = :holdings,

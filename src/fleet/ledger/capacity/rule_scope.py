@@ -28,7 +28,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.neighbours import TERMINATING
 from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instance_queries.watches import PlacedInstance
-from fleet.model.neighbour_rules import Break, Tag
+from fleet.model.scheduling.neighbour_rules import Break, Tag
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood

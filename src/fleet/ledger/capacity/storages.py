@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Record, Sql
 from fleet.ledger.plan import Growth
-from fleet.model.resources import DimensionFigure
+from fleet.model.capacity.resources import DimensionFigure
 
 LOCK = Sql("INSERT INTO storages (name, updated_at) VALUES (:name, {now}) {or_update} name = name")
 READ = Sql("""

@@ -13,12 +13,12 @@ from fleet.ledger.db.statements import Record
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
-from fleet.model.admission import Charge, Refused, Stage
-from fleet.model.gpu_inventory import GPUS, uuids_of
-from fleet.model.hardware import locked_mb_of
-from fleet.model.resources import Amounts, DimensionFigure
-from fleet.model.stock import Stock
-from fleet.model.supply import Holding, only_shared, totals_of, use_of
+from fleet.model.capacity.admission import Charge, Refused, Stage
+from fleet.model.capacity.resources import Amounts, DimensionFigure
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Holding, only_shared, totals_of, use_of
+from fleet.model.hardware.gpu_inventory import GPUS, uuids_of
+from fleet.model.hardware.hardware import locked_mb_of
 
 NO_SUPPLIES: Final = Supplied()
 

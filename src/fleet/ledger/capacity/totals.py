@@ -7,8 +7,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import storages
 from fleet.ledger.db.statements import Record, Sql, each
-from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, NodeState
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.nodes.node import COUNTED_SAMPLE_AGE_SECONDS, NodeState
 
 COLUMNS = [*(f"{group}_{name}" for group in ("total", "unlimited") for name in CLUSTER_DIMENSIONS), "counted_nodes"]
 APPLY = Sql(f"UPDATE cluster_capacity SET {each('# = # + :#', COLUMNS)}, updated_at = {{now}} WHERE id = 1")

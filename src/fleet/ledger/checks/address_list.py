@@ -24,7 +24,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.networks import address_dependencies, addresses, members, records
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Holder, Role
 from fleet.ledger.records import events
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
 
 DUPLICATE: Final = "two instances have the same address"
 INSTANCES_PER_TRANSACTION: Final = 50

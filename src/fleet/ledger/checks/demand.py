@@ -9,8 +9,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import work_in_chunks
 from fleet.ledger.db.statements import Batch, Sql, decimal_of
 from fleet.ledger.records.control_plane import leases
-from fleet.model import capacity
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity import capacity
+from fleet.model.config.cluster_config import ClusterConfig
 
 CHUNK = 100
 # One statement, so that counters and charges are consistent.

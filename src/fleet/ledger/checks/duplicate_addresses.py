@@ -13,8 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.networks import addresses, old_copies
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Role, is_gone
-from fleet.model.address_dependencies import floating_addresses
 from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.networks.address_dependencies import floating_addresses
 
 ROWS_PER_READ: Final = 500
 

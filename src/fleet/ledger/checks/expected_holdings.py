@@ -8,8 +8,8 @@ from fleet.ledger.capacity import charges, gpus, holdings
 from fleet.ledger.checks.expected_totals import Figures
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_rows
-from fleet.model.gpu_inventory import is_gpu
-from fleet.model.supply import NO_NODE, CounterKey, use_of
+from fleet.model.capacity.supply import NO_NODE, CounterKey, use_of
+from fleet.model.hardware.gpu_inventory import is_gpu
 
 STORED = Sql("SELECT node_id, name, part, used FROM node_resources WHERE used <> 0 [AND node_id = :node_id]")
 SET_USED = Sql("""

@@ -10,7 +10,7 @@ from fleet.ledger.capacity.cluster import require
 from fleet.ledger.capacity.totals import COLUMNS as TOTAL_COLUMNS
 from fleet.ledger.claims.claim_charges import PAID_BY_CLUSTER
 from fleet.ledger.db.statements import Record, Source, Sql, each
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, EXCLUSIVE_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, EXCLUSIVE_DIMENSIONS
 
 Figures = Mapping[str, tuple[int, int]]
 """`(stored, expected)` by column."""

@@ -26,9 +26,9 @@ from fleet.ledger.nodes.node_registry import PENALTY_MINUTES_MAX
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import AHEAD_US_MIN, LeaderLease
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
-from fleet.model.operation import LEASE_SECONDS
-from fleet.model.task import PICK_UP_SECONDS
+from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
+from fleet.model.operations.operation import LEASE_SECONDS
+from fleet.model.tasks.task import PICK_UP_SECONDS
 
 _AHEAD: Final = f"{{now}} + {AHEAD_US_MIN}"
 _NOT_STAMP: Final = f"name <> '{Subject.STAMP}'"  # `backup/loading.py` draws a conclusion from a stamp in the future

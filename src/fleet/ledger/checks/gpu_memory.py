@@ -11,8 +11,8 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.hardware import Assignment, locked_mb_of, needs_locking
-from fleet.model.resources import LOCKED_MEMORY
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.hardware.hardware import Assignment, locked_mb_of, needs_locking
 
 GPU_GUESTS = Sql(f"""
     SELECT i.uuid, i.memory_mb, ch.holdings FROM node_resources r

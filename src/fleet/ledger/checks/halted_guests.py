@@ -8,8 +8,8 @@ from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.sample import STORAGE_OFFLINE, storage_problem
-from fleet.model.storage_pools import METRIC, pool_of, pools_in
+from fleet.model.nodes.sample import STORAGE_OFFLINE, storage_problem
+from fleet.model.storage.storage_pools import METRIC, pool_of, pools_in
 
 HaltCause = Literal["panicked", "paused", "failed", "pool_offline", "pool_full"]
 

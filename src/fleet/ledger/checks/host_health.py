@@ -8,8 +8,8 @@ from typing import Any, Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records.control_plane import summaries
-from fleet.model.host_health import CLOCK, DISK_PATH, SECURITY_UPDATES, SKEW_ENDS_SECONDS, HostHealth, health_of
-from fleet.model.node import NodeState
+from fleet.model.nodes.host_health import CLOCK, DISK_PATH, SECURITY_UPDATES, SKEW_ENDS_SECONDS, HostHealth, health_of
+from fleet.model.nodes.node import NodeState
 
 REPORT_SECONDS_MAX: Final = 3600  # it outlasts a reboot, but not the removal of its host
 

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from fleet.ledger.db.statements import Source, Sql
-from fleet.model.maintenance import IN_WAVE, Member, Options
-from fleet.model.task import Task
-from fleet.model.task_params import RebalanceDetails
-from fleet.model.waits import DiskWait
+from fleet.model.operations.waits import DiskWait
+from fleet.model.tasks.maintenance import IN_WAVE, Member, Options
+from fleet.model.tasks.task import Task
+from fleet.model.tasks.task_params import RebalanceDetails
 
 # An operation that a worker holds has time limits of its own. The retries for an offline storage have none.
 _WORKED_AT = f"""MAX(CASE WHEN o.state = 'running' AND o.lease_expires_at > {{now}} THEN {{now}}

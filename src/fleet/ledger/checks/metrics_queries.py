@@ -12,7 +12,7 @@ from fleet.ledger.claims.claim_views import NEVER_US
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, from_row
 from fleet.ledger.records.instance_queries.instance_states import ALL_PAUSED, ALL_SLEEPING, LIVE, POWER_STATES
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 CLAIMS_SHOWN_MAX = 1000
 

@@ -10,7 +10,7 @@ from fleet.ledger.checks.troubles import IS_MISSING
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.records.task_state.tasks import IS_OF_BROKEN_HOST
-from fleet.model.tpm import TPM_TROUBLE, TpmTrouble
+from fleet.model.domains.tpm import TPM_TROUBLE, TpmTrouble
 from fleet.names import qualified
 
 WAIT_SECONDS_MAX: Final = 600  # longer than the pauses and the attempts of a restart after a crash

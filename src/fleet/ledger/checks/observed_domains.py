@@ -18,15 +18,15 @@ from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import ROOT_POOL, InstanceChange
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import DimensionFigure
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import sums_of
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json
-from fleet.model.domain import ComparedNode
-from fleet.model.hardware import Assignment
+from fleet.model.domains.domain import ComparedNode
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
-from fleet.model.operation_params import CleanParams
-from fleet.model.resources import DimensionFigure
-from fleet.model.stock import Stock
-from fleet.model.supply import sums_of
+from fleet.model.operations.operation_params import CleanParams
 
 DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
 RECORDED = "instance placement recorded from ground truth"

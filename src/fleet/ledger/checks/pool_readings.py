@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.fullness import FILLING_ENDS_PERCENT
-from fleet.model.node import NodeState
-from fleet.model.sample import BORROWS_DISKS, STORAGE_OFFLINE, storage_problem
-from fleet.model.storage_pools import METRIC, PoolSample, pools_in
+from fleet.model.nodes.node import NodeState
+from fleet.model.nodes.sample import BORROWS_DISKS, STORAGE_OFFLINE, storage_problem
+from fleet.model.storage.fullness import FILLING_ENDS_PERCENT
+from fleet.model.storage.storage_pools import METRIC, PoolSample, pools_in
 
 # The database parses no sample. That work stays in this process, where the prober measures and limits it.
 NOTABLE = Sql(f"""

@@ -23,9 +23,9 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.model.supply import NO_NODE
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.supply import NO_NODE
+from fleet.model.config.cluster_config import ClusterConfig
 
 R = TypeVar("R")
 CORRECTED = "capacity counter corrected"

@@ -21,8 +21,8 @@ from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.history.usage import USAGE
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.snapshots.descents import MAY_HAVE_REPLACED
-from fleet.model import power_events
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.power import power_events
 
 BATCH = 500
 BASES_BATCH = 20  # the base of 10,000 nodes is a thousand times as large as another row

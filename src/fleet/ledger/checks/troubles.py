@@ -11,11 +11,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Sql, each, from_row
 from fleet.ledger.nodes.releases import IS_REFUSED
-from fleet.model.maintenance import IN_MAINTENANCE
-from fleet.model.operation import AFTER_RESTART, SCHEDULED
-from fleet.model.operation_params import ResizeParams
-from fleet.model.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem, offline_networks
-from fleet.model.task import TIMER, TaskKind
+from fleet.model.nodes.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem, offline_networks
+from fleet.model.operations.operation import AFTER_RESTART, SCHEDULED
+from fleet.model.operations.operation_params import ResizeParams
+from fleet.model.tasks.maintenance import IN_MAINTENANCE
+from fleet.model.tasks.task import TIMER, TaskKind
 
 FAILURE_SECONDS: Final = 86_400
 EXAMINED_MAX: Final = 500  # recent failures, and as many instances that a failure has left behind

@@ -14,10 +14,10 @@ from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records.instances import ROOT_POOL, move_of, rescue_of
+from fleet.model.capacity.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
-from fleet.model.gpu_inventory import GPUS, is_gpu, profile_of
-from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
-from fleet.model.storage_pools import pool_of
+from fleet.model.hardware.gpu_inventory import GPUS, is_gpu, profile_of
+from fleet.model.storage.storage_pools import pool_of
 
 WITHOUT_INSTANCE = Sql("""
     SELECT ch.*, COALESCE(i.state, 'absent') AS problem

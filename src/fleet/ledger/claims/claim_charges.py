@@ -11,9 +11,9 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
 from fleet.ledger.plan import GuardRefused
 from fleet.ledger.records import events
-from fleet.model.admission import NOTHING, Stage
+from fleet.model.capacity.admission import NOTHING, Stage
+from fleet.model.capacity.resources import EXCLUSIVE_DIMENSIONS, Amounts
 from fleet.model.errors import InvariantViolation
-from fleet.model.resources import EXCLUSIVE_DIMENSIONS, Amounts
 
 DELETED = "namespace claim deleted, capacity returned"
 PAID_BY_CLUSTER = "(payer IS NULL OR payer NOT IN (SELECT uuid FROM namespace_claims WHERE folded = 0))"

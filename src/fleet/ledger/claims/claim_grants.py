@@ -25,9 +25,9 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.requests import idempotency
 from fleet.model import custom_resources
+from fleet.model.capacity.payer import Headroom
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts, DimensionFigure
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
-from fleet.model.payer import Headroom
-from fleet.model.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts, DimensionFigure
 
 ClaimLifetime: TypeAlias = int | Literal["never"]  # seconds from now
 NEVER: Final = "never"

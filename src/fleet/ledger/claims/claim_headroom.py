@@ -5,9 +5,9 @@ from fleet.ledger.claims import resource_limits
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
 from fleet.ledger.quotas import quota_counters
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.payer import Claim, Payer
-from fleet.model.resources import Amounts
+from fleet.model.capacity.payer import Claim, Payer
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig
 
 READ = Sql(f"""
     SELECT k.*, {cluster.UNUSED}, n.uuid AS claim, n.limit_resources, {each("n.limit_#, n.used_#")},

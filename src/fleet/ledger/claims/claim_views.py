@@ -10,8 +10,8 @@ from fleet.ledger.claims.claim_charges import DELETED
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, amounts_of, from_row
 from fleet.ledger.records import events
-from fleet.model.resources import Amounts
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
+from fleet.model.capacity.resources import Amounts
 
 # The `expires_at` of a claim that never expires: 9999-01-01. Unlike NULL, it needs no case in any comparison.
 NEVER_US: Final = 253_370_764_800_000_000

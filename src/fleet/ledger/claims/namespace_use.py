@@ -6,7 +6,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts
 
 SMALL_INSTANCES_MAX = 100
 RENEW_SECONDS = 20.0

@@ -12,7 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 
 BATCH = 100
 BATCHES_MAX = 1000

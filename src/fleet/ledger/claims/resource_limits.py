@@ -15,10 +15,10 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.charges import GROUPED_CHARACTERS_MAX, holdings_of
 from fleet.ledger.claims.claim_charges import COVERS
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
-from fleet.model.gpu_inventory import GPUS
-from fleet.model.hardware import locked_mb_of
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.supply import totals_of
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import totals_of
+from fleet.model.hardware.gpu_inventory import GPUS
+from fleet.model.hardware.hardware import locked_mb_of
 
 LOCK = Sql(f"""
     SELECT uuid, namespace, limit_resources FROM namespace_claims {{by_primary_key}}

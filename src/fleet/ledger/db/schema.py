@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy import JSON, BigInteger, Boolean, Integer, String, Text
 from sqlalchemy.dialects.mysql import LONGBLOB
 
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, EXCLUSIVE_DIMENSIONS
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, EXCLUSIVE_DIMENSIONS
 
 NAMING = {
     "ix": "ix_%(table_name)s_%(column_0_N_name)s",
@@ -122,7 +122,7 @@ table(
     column("disk_free_gb", Amount, null=True),
     column("sample_at", Moment),
     column("updated_at", Moment, index=True),
-    column("guest_loads", Blob, null=True, since=22),  # the latest figures of its guests (`model/load.py`)
+    column("guest_loads", Blob, null=True, since=22),  # the latest figures of its guests (`model/nodes/load.py`)
     column("guest_loads_at", Moment, null=True, since=22),  # when the node measured them
 )
 
@@ -193,7 +193,7 @@ table(
 )
 
 table(
-    "node_resources",  # supplies (`model/supply.py`); a row with the node id 0 is a counter that nodes share
+    "node_resources",  # supplies (`model/capacity/supply.py`); a row with the node id 0 is a counter that nodes share
     column("node_id", BigInteger, primary_key=True, autoincrement=False),
     column("name", String(128), primary_key=True),
     column("part", String(512), primary_key=True),
@@ -303,7 +303,7 @@ table(
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`
     column("shakenfist_request", JSON, null=True, since=17),  # as it was sent, if it was created through `/sf`
-    column("descent", JSON, null=True, since=18),  # of its disk (`model/descent.py`); NULL: unknown
+    column("descent", JSON, null=True, since=18),  # of its disk (`model/snapshots/descent.py`); NULL: unknown
     column("descent_at", Moment, "0", since=18),  # `descent` includes the operations that were requested until then
     column("unconfirmed_disks", JSON, null=True, since=21),
     column("disk_ids", JSON, null=True, since=23),
@@ -311,7 +311,8 @@ table(
     column("rescue", JSON, null=True, since=27),
     column("unconfirmed", Boolean, "0", index=True, since=31),  # since a restore; see `nodes/surveys.py`
     column("history_at", Moment, "0", since=29),  # the last reading of `records/snapshots/history_clock.py`
-    column("identity_uuid", Uuid, null=True, index=True, since=34),  # of a recreated instance (`model/identity.py`)
+    # Of a recreated instance (`model/instances/identity.py`).
+    column("identity_uuid", Uuid, null=True, index=True, since=34),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -715,7 +716,7 @@ table(
 )
 
 table(
-    "node_blocks",  # `model/blocks.py`; a row outlives its node
+    "node_blocks",  # `model/fencing/blocks.py`; a row outlives its node
     column("name", Name, primary_key=True),
     column("identity", String(255), ""),
     column("pools", JSON),
@@ -819,7 +820,7 @@ table(
 )
 
 table(
-    "conditions",  # the columns are those of `Tracked` in `model/notification.py`
+    "conditions",  # the columns are those of `Tracked` in `model/conditions/notification.py`
     column("id", String(255), primary_key=True),
     column("severity", String(16)),
     column("object", String(255)),

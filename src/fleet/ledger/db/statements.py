@@ -18,7 +18,7 @@ from typing_extensions import is_typeddict
 
 from fleet.ledger.db import writer
 from fleet.ledger.db.database import COMMITTED, Database
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
 
 T = TypeVar("T")
 Record = Mapping[str, Any]

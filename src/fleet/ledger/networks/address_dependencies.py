@@ -21,9 +21,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql
 from fleet.ledger.networks import addresses, records
 from fleet.ledger.networks.addresses import NO_INSTANCE, Address, Role, is_gone
-from fleet.model.address_dependencies import Server, floating_addresses, servers_of
-from fleet.model.cluster_network import Networks
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.networks.address_dependencies import Server, floating_addresses, servers_of
+from fleet.model.networks.cluster_network import Networks
 
 ROWS_PER_READ: Final = 1000
 

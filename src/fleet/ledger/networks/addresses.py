@@ -19,10 +19,10 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql
 from fleet.model.errors import AddressTaken
-from fleet.model.interfaces import held_addresses, interfaces_of
-from fleet.model.operation import DELETED_WITHOUT_NODE, KEEP_DISKS
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.networks.interfaces import held_addresses, interfaces_of
+from fleet.model.operations.operation import DELETED_WITHOUT_NODE, KEEP_DISKS
 from fleet.model.request import InstanceRequest
-from fleet.model.stored_request import StoredRequest
 
 EVERY_NETWORK: Final = ""  # the scope of a MAC address
 FREED_MAX: Final = 1000  # in one transaction

@@ -17,11 +17,11 @@ from fleet.ledger.networks import addresses, records, unknown_guests
 from fleet.ledger.networks.addresses import HOLDERS, IS_FREE, IS_SHARED, SHARERS, Address, Role
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.access import namespaces
-from fleet.model.cluster_network import ClusterNetwork, RangeRoom
 from fleet.model.errors import Conflict, Forbidden, NetworksChanged, RangeFull
-from fleet.model.network_access import Joins, drawn_on, not_open, with_interface
+from fleet.model.networks.cluster_network import ClusterNetwork, RangeRoom
+from fleet.model.networks.network_access import Joins, drawn_on, not_open, with_interface
+from fleet.model.networks.subnet import Subnet
 from fleet.model.request import InstanceRequest
-from fleet.model.subnet import Subnet
 
 PROBES_PER_ADDRESS: Final = 12  # enough for most batches in a range that is 90 % full
 PROBES_MAX: Final = 4096  # beyond that, it is cheaper to read all addresses of the network

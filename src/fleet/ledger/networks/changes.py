@@ -13,8 +13,8 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.errors import Conflict, NoSuch
+from fleet.model.networks.cluster_network import ClusterNetwork
 from fleet.names import SYSTEM
 
 NAMED_MAX: Final = 3

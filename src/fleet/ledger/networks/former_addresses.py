@@ -18,8 +18,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import addresses, old_copies
 from fleet.ledger.networks.addresses import Address, Role
-from fleet.model.interfaces import held_addresses
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.networks.interfaces import held_addresses
 
 _ROLES = (Role.NEXT_BOOT, Role.FORMER)
 

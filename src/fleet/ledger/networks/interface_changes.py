@@ -24,20 +24,26 @@ from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Role
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.cluster_network import Networks
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
-from fleet.model.fixed_addresses import names_only_mac
-from fleet.model.inheritance import with_named
 from fleet.model.input_errors import invalid
-from fleet.model.interface_update import STORED_FIELDS, InterfaceUpdate, named_anew, with_filters, with_networks
-from fleet.model.interfaces import DERIVED_MACS_VERSION, held_addresses, interfaces_of, seed_version_of
+from fleet.model.instances.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.network_access import bypasses, may_join, not_open, reported_network, second_name
-from fleet.model.node import Offer
+from fleet.model.networks.cluster_network import Networks
+from fleet.model.networks.fixed_addresses import names_only_mac
+from fleet.model.networks.inheritance import with_named
+from fleet.model.networks.interface_update import (
+    STORED_FIELDS,
+    InterfaceUpdate,
+    named_anew,
+    with_filters,
+    with_networks,
+)
+from fleet.model.networks.interfaces import DERIVED_MACS_VERSION, held_addresses, interfaces_of, seed_version_of
+from fleet.model.networks.network_access import bypasses, may_join, not_open, reported_network, second_name
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import Offer
 from fleet.model.rate_limits import require_enforceable
 from fleet.model.request import parse_stored_request
-from fleet.model.stored_request import StoredRequest, only_fields, without_fields
 from fleet.names import qualified
 
 WORKER = Sql("SELECT worker FROM nodes WHERE id = :node_id")

@@ -13,11 +13,11 @@ from fleet.ledger.db.statements import Record, Source, Sql
 from fleet.ledger.networks import addresses, records
 from fleet.ledger.networks.addresses import Address, Role
 from fleet.ledger.records.instance_queries.instance_states import SHOWN_STATE
-from fleet.model.cluster_network import ClusterNetwork
-from fleet.model.fixed_addresses import ADDRESSES_MAX, without_prefix
-from fleet.model.interfaces import Interface, interfaces_of
 from fleet.model.lifecycle import InstanceState
-from fleet.model.node import Offer
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.networks.fixed_addresses import ADDRESSES_MAX, without_prefix
+from fleet.model.networks.interfaces import Interface, interfaces_of
+from fleet.model.nodes.node import Offer
 
 ROWS_PER_READ: Final = 1000
 

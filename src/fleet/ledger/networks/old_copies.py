@@ -14,7 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.networks import addresses
 from fleet.ledger.networks.addresses import Address, Role, has_unremoved_domain
-from fleet.model.operation import KEEP_DISKS
+from fleet.model.operations.operation import KEEP_DISKS
 
 AWAITS_REMOVAL = Sql(f"""
     SELECT i.uuid FROM instances i WHERE i.uuid IN :uuids AND ({has_unremoved_domain("i.uuid")} OR EXISTS (

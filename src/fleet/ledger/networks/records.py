@@ -4,7 +4,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from fleet.ledger.db.statements import Source, Sql
-from fleet.model.cluster_network import ClusterNetwork, Networks
+from fleet.model.networks.cluster_network import ClusterNetwork, Networks
 
 RECORDS_MAX: Final = 4096  # every process keeps them all
 

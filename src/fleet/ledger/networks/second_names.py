@@ -1,4 +1,6 @@
-"""Second names for the bridge of a guarded network. `model/network_access.py` keeps guests from joining under them.
+"""Second names for the bridge of a guarded network.
+
+`model/networks/network_access.py` keeps guests from joining under them.
 
 | what comes last                  | result                                                            |
 |----------------------------------|-------------------------------------------------------------------|
@@ -19,9 +21,9 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Record, Source, Sql
 from fleet.ledger.networks import records
 from fleet.ledger.records import events
-from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.errors import Conflict
-from fleet.model.node import Offer
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.nodes.node import Offer
 
 NODES_SHOWN: Final = 3
 BRIDGES_SHOWN: Final = 3

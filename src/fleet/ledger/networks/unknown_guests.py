@@ -17,8 +17,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.networks import records
-from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.errors import Conflict
+from fleet.model.networks.cluster_network import ClusterNetwork
 
 AWAITED = Sql("""
     SELECT name, JSON_EXTRACT(worker, '$.networks') AS networks FROM nodes

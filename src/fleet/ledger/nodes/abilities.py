@@ -7,10 +7,10 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.node import NodeAbilities
-from fleet.model.resources import POOL_PREFIX
-from fleet.model.supply import Declarer
+from fleet.model.capacity.resources import POOL_PREFIX
+from fleet.model.capacity.supply import Declarer
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.nodes.node import NodeAbilities
 
 _NODES = """
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,

@@ -1,4 +1,4 @@
-"""The nodes' addresses towards their storage, and their blocks. `model/blocks.py` has the states."""
+"""The nodes' addresses towards their storage, and their blocks. `model/fencing/blocks.py` has the states."""
 
 from collections.abc import Mapping
 from ipaddress import ip_address
@@ -9,8 +9,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, to_json
 from fleet.ledger.records import events
-from fleet.model.blocks import Block, BlockState
-from fleet.model.storage_pools import PoolSample
+from fleet.model.fencing.blocks import Block, BlockState
+from fleet.model.storage.storage_pools import PoolSample
 
 KEPT_ADDRESSES_MAX: Final = 256
 

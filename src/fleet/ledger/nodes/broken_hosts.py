@@ -9,12 +9,12 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import cordons, maintenance_nodes
 from fleet.ledger.nodes.offered_pools import REMOVED
 from fleet.ledger.records.task_state import tasks
-from fleet.model.broken_host import REMEMBERED_SECONDS, Departures, Lack, ReportingNode, lacks_of
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.node import Scheduling
-from fleet.model.sample import OFFLINE_NETWORKS, STORAGE_OFFLINE
-from fleet.model.storage_pools import pools_in
-from fleet.model.task import TaskKind, TaskState
+from fleet.model.nodes.node import Scheduling
+from fleet.model.nodes.sample import OFFLINE_NETWORKS, STORAGE_OFFLINE
+from fleet.model.storage.storage_pools import pools_in
+from fleet.model.tasks.broken_host import REMEMBERED_SECONDS, Departures, Lack, ReportingNode, lacks_of
+from fleet.model.tasks.task import TaskKind, TaskState
 
 # The last sample of a missing node says nothing about the present.
 _REPORTING: Final = "nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.state IN ('active', 'error')"

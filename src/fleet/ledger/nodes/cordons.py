@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import drains, samples
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 
 # What an operator has chosen for the node `n`. A wave closes it automatically, while it still has guests.
 CHOSEN_SCHEDULING: Final = """

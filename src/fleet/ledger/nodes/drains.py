@@ -15,9 +15,9 @@ from fleet.ledger.records.task_state import tasks
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.lifecycle import InstanceState
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.task import Task, TaskState
-from fleet.model.task_params import DrainDetails, DrainParams
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.tasks.task import Task, TaskState
+from fleet.model.tasks.task_params import DrainDetails, DrainParams
 
 # The largest instances come first, while the destinations still have the most room.
 RESIDENTS = Sql(f"""

@@ -1,4 +1,4 @@
-"""Stored fencings. `model/fencing.py` has their states."""
+"""Stored fencings. `model/fencing/fencing.py` has their states."""
 
 from dataclasses import asdict, replace
 from typing import Final
@@ -9,8 +9,8 @@ from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.nodes import cordons, fencing_order, maintenance_nodes, returns
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState, Power
-from fleet.model.task import DEADLINE_SECONDS, Task, TaskKind, TaskState
+from fleet.model.fencing.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState, Power
+from fleet.model.tasks.task import DEADLINE_SECONDS, Task, TaskKind, TaskState
 
 OPEN_MAX: Final = 1000
 NOT_PICKED_UP: Final = f"no reconciler began it within {PICK_UP_SECONDS} s; does sf-reconciler run?"

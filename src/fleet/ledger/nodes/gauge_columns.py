@@ -16,7 +16,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
-from fleet.model.resources import CELL_RESERVE, CELL_VCPUS, DIMENSIONS
+from fleet.model.capacity.resources import CELL_RESERVE, CELL_VCPUS, DIMENSIONS
 
 IDS_PER_PAGE = 2500
 _LONG_TEXT: Final = "group_concat_max_len = 16777216"  # MariaDB cuts a longer text

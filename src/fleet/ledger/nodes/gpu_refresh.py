@@ -14,10 +14,10 @@ from fleet.ledger.capacity import gpus, holdings
 from fleet.ledger.capacity.gpus import HeldUnit
 from fleet.ledger.db.statements import Record, Sql, each, to_json
 from fleet.ledger.records import events
+from fleet.model.capacity.supply import CounterKey
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.gpu_inventory import Form, GpuRequest, choose, form_of, name_of, without_groups
-from fleet.model.gpu_report import ReportedUnit, Unit, backend_problem, duplicate_uuids, unit_problem
-from fleet.model.supply import CounterKey
+from fleet.model.hardware.gpu_inventory import Form, GpuRequest, choose, form_of, name_of, without_groups
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit, backend_problem, duplicate_uuids, unit_problem
 
 EVENT_UUIDS_MAX = 32
 MISSING_KEPT_US = 30 * 86_400 * 1_000_000  # every new partitioning of a card creates new uuids

@@ -12,8 +12,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, WideSelect
 from fleet.ledger.nodes.neighbours import TERMINATING
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import Origin
-from fleet.model.stored_request import StoredRequest
 
 ROWS_PER_READ: Final = 1000
 # The driver needs far longer for a thousand rows than for one long text.

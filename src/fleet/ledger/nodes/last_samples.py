@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.statements import Record, Source, Sql
-from fleet.model.gpu_report import ReportedUnit, Unit
-from fleet.model.sample import SampleIn
+from fleet.model.hardware.gpu_report import ReportedUnit, Unit
+from fleet.model.nodes.sample import SampleIn
 
 KEEP = Sql("""
     UPDATE nodes SET last_sample = :last_sample,

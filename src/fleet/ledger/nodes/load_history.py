@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, each
-from fleet.model.sample import IDLE_PAGES_MB
+from fleet.model.nodes.sample import IDLE_PAGES_MB
 
 KEPT_SECONDS = 86_400
 BUCKET_SECONDS = 600

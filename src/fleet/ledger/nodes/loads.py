@@ -16,10 +16,10 @@ from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.records import events
-from fleet.model import pressure
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.load import GUEST_FRACTIONS, GuestLoad, NodeLoad, reported_figures
-from fleet.model.sample import SampleIn
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes import pressure
+from fleet.model.nodes.load import GUEST_FRACTIONS, GuestLoad, NodeLoad, reported_figures
+from fleet.model.nodes.sample import SampleIn
 
 GUEST_LOADS_BYTES_MAX: Final = 512 * 1024  # enough for 4,000 guests
 NODES_PER_READ: Final = 200

@@ -14,10 +14,10 @@ from fleet.ledger.nodes import drains, node_rows, returns, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
 from fleet.model.errors import Conflict
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
-from fleet.model.node import Scheduling
-from fleet.model.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
-from fleet.model.task_params import DrainParams, MaintenanceParams
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
+from fleet.model.tasks.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
+from fleet.model.tasks.task_params import DrainParams, MaintenanceParams
 
 _AS_READ = "node = :node AND task_id = :task_id AND state = :state [AND drain_id = :drain_id]"
 LIST = Sql("SELECT * FROM maintenance_nodes WHERE state IN :states ORDER BY node")

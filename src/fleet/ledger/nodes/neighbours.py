@@ -11,7 +11,7 @@ from typing import Any
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, from_row
-from fleet.model.admission import Charge
+from fleet.model.capacity.admission import Charge
 
 TERMINATING = "(i.state IN ('deleting', 'deleted'))"
 _TAGS = "JSON_EXTRACT(i.request, '$.tags')"

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows
-from fleet.model import storage_pools
+from fleet.model.capacity.resources import DIMENSIONS
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import storage_problem
+from fleet.model.nodes.sample import storage_problem
+from fleet.model.storage import storage_pools
 
 
 class Counters(NamedTuple):

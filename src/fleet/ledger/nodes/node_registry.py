@@ -22,18 +22,18 @@ from fleet.ledger.nodes.last_samples import LastSample
 from fleet.ledger.records import events
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.base.timestamps import iso
+from fleet.model.capacity.resources import Amounts, Limits
+from fleet.model.capacity.supply import Declarer, Supply
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import InvalidRequest
-from fleet.model.figures import whole_or_none
-from fleet.model.gpu_inventory import name_of, profile_of
-from fleet.model.gpu_report import backend_problem
-from fleet.model.labels import LABELS_MAX
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.node_return import ReturnState
-from fleet.model.recovery_pace import SILENCE_METRIC, missing_after_seconds
-from fleet.model.resources import Amounts, Limits
-from fleet.model.supply import Declarer, Supply
-from fleet.model.timestamps import iso
+from fleet.model.fencing.node_return import ReturnState
+from fleet.model.fencing.recovery_pace import SILENCE_METRIC, missing_after_seconds
+from fleet.model.hardware.gpu_inventory import name_of, profile_of
+from fleet.model.hardware.gpu_report import backend_problem
+from fleet.model.nodes.figures import whole_or_none
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.scheduling.labels import LABELS_MAX
 
 DEFAULTS: Record = {
     "labels": {},

@@ -6,7 +6,7 @@ from typing import TypeVar
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Record, Sql, WideSelect, amounts_of, each, from_row
-from fleet.model.resources import DIMENSIONS, Limits
+from fleet.model.capacity.resources import DIMENSIONS, Limits
 
 T = TypeVar("T")
 

@@ -6,13 +6,13 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Record
 from fleet.ledger.nodes import supplies
-from fleet.model import capacity
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.figures import measured_of
-from fleet.model.hardware import DeviceGroup, HardwareOffer, is_device
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.sample import SampleIn
-from fleet.model.supply import Declarer, Supply
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import Declarer, Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.hardware import DeviceGroup, HardwareOffer, is_device
+from fleet.model.nodes.figures import measured_of
+from fleet.model.nodes.sample import SampleIn
 
 # For the SELECT that locks the node, so that a node without hardware costs no further statement.
 COLUMNS = (

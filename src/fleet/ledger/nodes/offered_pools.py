@@ -9,8 +9,8 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, holdings
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records import events
-from fleet.model.storage_pools import PoolSample, pool_of, resource_name, storage_of
-from fleet.model.supply import Declarer, Supply
+from fleet.model.capacity.supply import Declarer, Supply
+from fleet.model.storage.storage_pools import PoolSample, pool_of, resource_name, storage_of
 
 REMOVED: Final = "it is no longer in the node's NODE_STORAGE_POOLS"
 # For the SELECT that locks the node, so that a node without pools costs no further statement.

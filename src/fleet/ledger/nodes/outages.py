@@ -11,9 +11,9 @@ from fleet.ledger.db.statements import Record, Sql, from_row, to_json
 from fleet.ledger.nodes import cordons, fencing_order, fencings, maintenance_nodes, releases, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, Outage
-from fleet.model.fencing import Fencing
-from fleet.model.task import MoveState, Task, TaskKind
+from fleet.model.fencing.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, Outage
+from fleet.model.fencing.fencing import Fencing
+from fleet.model.tasks.task import MoveState, Task, TaskKind
 
 REFUSED: Final = "automatic fencing refused"
 

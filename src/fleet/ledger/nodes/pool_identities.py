@@ -1,4 +1,4 @@
-"""Accepts or refuses the shared pools of a node's sample, by the rules of `model/pool_identity.py`.
+"""Accepts or refuses the shared pools of a node's sample, by the rules of `model/storage/pool_identity.py`.
 
 A row says which pool was last accepted from a node. It also holds while that pool is offline.
 """
@@ -11,10 +11,10 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each
 from fleet.ledger.nodes import offered_pools
-from fleet.model.pool_identity import IdentifiedPool, conflict
-from fleet.model.resources import POOL_PREFIX
-from fleet.model.storage_pools import PoolSample, resource_name
-from fleet.model.supply import NO_NODE
+from fleet.model.capacity.resources import POOL_PREFIX
+from fleet.model.capacity.supply import NO_NODE
+from fleet.model.storage.pool_identity import IdentifiedPool, conflict
+from fleet.model.storage.storage_pools import PoolSample, resource_name
 
 _FACTS: Final = ("storage", "identity", "devices", "has_declared_total")
 # Two nodes may bring their first pools at once, so all comparisons take turns at one row.

@@ -7,8 +7,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.node import WITHOUT_DRIVER, NodeState
-from fleet.model.storage_pools import pool_of, storage_of
+from fleet.model.nodes.node import WITHOUT_DRIVER, NodeState
+from fleet.model.storage.storage_pools import pool_of, storage_of
 
 NODES = Sql("""
     SELECT n.id, n.name, n.state, n.backend,

@@ -12,8 +12,8 @@ from fleet.ledger.db.statements import Sql, from_row
 from fleet.ledger.nodes import cordons
 from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.fence_conditions import FenceReason, FenceRefusal
-from fleet.model.node import Scheduling
+from fleet.model.fencing.fence_conditions import FenceReason, FenceRefusal
+from fleet.model.nodes.node import Scheduling
 
 NODES = Sql(f"""
     SELECT n.name, {cordons.CHOSEN_SCHEDULING}, n.domain_differences, m.failed,

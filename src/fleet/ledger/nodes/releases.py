@@ -8,7 +8,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import fencing_order, node_rows, samples
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.release import RELEASE
 
 CALLING_SECONDS: Final = 90  # a refused worker repeats its call within 15 s, and sf-resources within 60 s

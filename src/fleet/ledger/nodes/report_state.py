@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import returning
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 
 _CHARGED = "FROM charges c JOIN instances i ON i.uuid = c.instance_uuid WHERE c.node_id = n.id AND c.role = 'primary'"
 # Inside JSON_ARRAY, MariaDB turns a bare EXISTS into the text "0" or "1".

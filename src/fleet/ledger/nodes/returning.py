@@ -9,8 +9,8 @@ The node also waits while a guest that was migrating away from it is only assume
 """
 
 from fleet.ledger.db.statements import Source, Sql
-from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import WITHOUT_DRIVER
+from fleet.model.operations.operation_params import CleanParams
 
 # Conditions on a row `i` of instances and a row `n` of nodes. No worker compares an external instance.
 IS_UNACCOUNTED = """i.state = 'lost' AND JSON_EXTRACT(i.request, '$.external') IS NULL

@@ -1,4 +1,4 @@
-"""The stored returns of fenced nodes. `model/node_return.py` has their states.
+"""The stored returns of fenced nodes. `model/fencing/node_return.py` has their states.
 
 Each change of a node's scheduling ends its return, except that of a wave (`samples.SET_SCHEDULING`). Each step checks
 under the node's lock that the return is still as it was read, so an operator's command always wins.
@@ -11,8 +11,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import drains, samples
 from fleet.ledger.records import events
-from fleet.model.node import Scheduling
-from fleet.model.node_return import NodeReturn, ReturnState, is_second_failure
+from fleet.model.fencing.node_return import NodeReturn, ReturnState, is_second_failure
+from fleet.model.nodes.node import Scheduling
 
 CHANGED: Final = "node return changed"
 OPENED: Final = "opened"

@@ -31,14 +31,16 @@ from fleet.ledger.nodes import (
     supplies,
 )
 from fleet.ledger.records import events
-from fleet.model import capacity, custom_resources, recovery_pace, storage_pools
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model import custom_resources
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import DIMENSIONS
+from fleet.model.capacity.supply import Declarer, Supply
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
-from fleet.model.figures import measured_of, real_or_none, whole_or_none
-from fleet.model.labels import is_label
-from fleet.model.node import LEGAL_STATES, NodeState
-from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import (
+from fleet.model.fencing import recovery_pace
+from fleet.model.nodes.figures import measured_of, real_or_none, whole_or_none
+from fleet.model.nodes.node import LEGAL_STATES, NodeState
+from fleet.model.nodes.sample import (
     GOOD_PROBES_TO_RECOVER,
     HARDWARE_PROBLEMS,
     NETWORK_PROBLEM,
@@ -47,7 +49,8 @@ from fleet.model.sample import (
     network_problem,
     storage_problem,
 )
-from fleet.model.supply import Declarer, Supply
+from fleet.model.scheduling.labels import is_label
+from fleet.model.storage import storage_pools
 from fleet.telemetry import get_logger
 
 REASON_CHARACTERS_MAX = 1000

@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records import events
-from fleet.model.arch import effective_arch
-from fleet.model.node import NodeState
+from fleet.model.base.arch import effective_arch
+from fleet.model.nodes.node import NodeState
 from fleet.placement.node_pools import SLEEPY, SpawnPool
 
 PENDING_SECONDS = 900  # after this time, a node that has failed or has no sample no longer counts as pending

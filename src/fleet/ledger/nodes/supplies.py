@@ -12,10 +12,10 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Source, Sql, each
 from fleet.model import custom_resources
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import NO_NODE, Declarer, Supply
 from fleet.model.errors import Conflict
-from fleet.model.gpu_inventory import GPUS
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.supply import NO_NODE, Declarer, Supply
+from fleet.model.hardware.gpu_inventory import GPUS
 
 # In the order of `Supply`. One JSON array costs the driver less than nine columns (see `WideSelect`).
 COLUMNS = "r.node_id, r.name, r.total, COALESCE(s.used, r.used), r.part, r.whole, r.cell, r.shared, r.declared_by"

@@ -5,7 +5,7 @@ from collections.abc import Collection
 
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import supplies
-from fleet.model.supply import Supply
+from fleet.model.capacity.supply import Supply
 
 # The columns are those of `supplies.COLUMNS`. `Declarer.NOBODY` sorts first, so it remains only if no part is declared.
 OF_NODES = Sql(f"""

@@ -16,11 +16,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, from_row
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.nodes.supplies import SupplyReader
-from fleet.model.departures import corrected
-from fleet.model.gpu_inventory import GpuInventory
-from fleet.model.node import CapacityRow, NodeRecord, Offer
-from fleet.model.supply import NO_NODE, Supply
-from fleet.model.task_params import MakeRoomParams
+from fleet.model.capacity.departures import corrected
+from fleet.model.capacity.supply import NO_NODE, Supply
+from fleet.model.hardware.gpu_inventory import GpuInventory
+from fleet.model.nodes.node import CapacityRow, NodeRecord, Offer
+from fleet.model.tasks.task_params import MakeRoomParams
 from fleet.placement.columns import StorageUse
 
 T = TypeVar("T")

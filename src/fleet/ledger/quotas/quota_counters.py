@@ -15,8 +15,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, StatementResult, WideSelect, each, to_json
-from fleet.model.quota import Quota, Use, only_resources, use_of_instance
-from fleet.model.resources import DIMENSIONS
+from fleet.model.capacity.quota import Quota, Use, only_resources, use_of_instance
+from fleet.model.capacity.resources import DIMENSIONS
 
 _COLUMNS = f"namespace, {each('used_#', DIMENSIONS)}, updated_at"
 _DOCUMENTS = ("limits", "used_resources")

@@ -17,9 +17,9 @@ from fleet.ledger.capacity.one_admission import Admission, NodeCharged
 from fleet.ledger.db.statements import Batch
 from fleet.ledger.plan import Plan, ReserveCharge, Rollback
 from fleet.ledger.quotas import quota_counters
-from fleet.model.admission import Charge, Refused, Stage
-from fleet.model.quota import Quota, Use, change_between, use_of
-from fleet.model.supply import totals_of
+from fleet.model.capacity.admission import Charge, Refused, Stage
+from fleet.model.capacity.quota import Quota, Use, change_between, use_of
+from fleet.model.capacity.supply import totals_of
 
 
 def within_quota(conn: Connection, creates: Sequence[NodeCharged]) -> Sequence[NodeCharged]:

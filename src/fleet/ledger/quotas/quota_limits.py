@@ -24,8 +24,8 @@ from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.capacity.quota import Quota
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.quota import Quota
 
 SET: Final = "namespace quota set"
 REMOVED: Final = "namespace quota removed"

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database, after_commit
 from fleet.ledger.db.statements import NOW, Batch, Insert, Sql, to_json
-from fleet.model import power_events
+from fleet.model.power import power_events
 from fleet.telemetry import get_logger
 
 LIST_MAX = 1000

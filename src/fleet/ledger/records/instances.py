@@ -17,24 +17,25 @@ from fleet.ledger.records.instance_queries import instance_search, watches
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
-from fleet.model import disk_identity, present_virtual_hardware
+from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
-from fleet.model.descent import Descent
-from fleet.model.disk_identity import DiskIds
-from fleet.model.disk_move import DiskMove
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, with_root
+from fleet.model.domains import present_virtual_hardware
+from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, PRESENT_STEP, VOIDING_STEP
 from fleet.model.guest import Guest, user_data_digest
-from fleet.model.hardware import Assignment
+from fleet.model.hardware.hardware import Assignment
+from fleet.model.instances.sizes import GuestSizes, Size
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.newer_record import DESTRUCTIVE_KINDS, PRESENT_STEP, VOIDING_STEP
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
+from fleet.model.power.rescue import Rescue
 from fleet.model.request import InstanceRequest
-from fleet.model.rescue import Rescue
-from fleet.model.resources import Amounts
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.sizes import GuestSizes, Size
-from fleet.model.stored_request import StoredRequest
+from fleet.model.snapshots.descent import Descent
+from fleet.model.storage import disk_identity
+from fleet.model.storage.disk_identity import DiskIds
+from fleet.model.storage.disk_move import DiskMove
 from fleet.model.virtual_hardware import VirtualHardware
 
 ERROR_CHARACTERS_MAX = 2000
@@ -83,7 +84,7 @@ RESTORE_USER_DATA = Sql("""
     UPDATE instances SET request = JSON_SET(request, '$.user_data', :user_data), user_data_sha256 = NULL
     WHERE uuid = :uuid AND node_id = :node_id AND user_data_sha256 = :sha256
 """)
-# `model/newer_record.py` has the table of these steps.
+# `model/domains/newer_record.py` has the table of these steps.
 # Several changes within one tick of the clock also leave a revision a little ahead of it.
 _PRESENT_REVISION = f"""CASE WHEN revision > {{now}} + {VOIDING_STEP} THEN revision + {PRESENT_STEP}
     ELSE {{greatest}}(revision + 1, {{now}}) END"""

@@ -25,10 +25,10 @@ from fleet.ledger.db.statements import (
 )
 from fleet.ledger.records.queue.queue_order import END_OF_QUEUE
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
-from fleet.model.operation_params import ForkParams, PowerParams
-from fleet.model.storage_pools import pool_of
-from fleet.model.waits import DiskWait
+from fleet.model.operations.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
+from fleet.model.operations.operation_params import ForkParams, PowerParams
+from fleet.model.operations.waits import DiskWait
+from fleet.model.storage.storage_pools import pool_of
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
@@ -204,7 +204,7 @@ class NewOperation:
     attempts_max: int = ATTEMPTS_MAX
     delay_seconds: float = 0
     known: Collection[str] | None = None  # if given, any other unfinished operation makes the plan outdated
-    params: Mapping[str, Any] | None = None  # from its type in `model/operation_params.py`
+    params: Mapping[str, Any] | None = None  # from its type in `model/operations/operation_params.py`
     deadline_seconds: float | None = None  # if given, the handler must check `HeldOperation.interruption`
     is_first: bool = False  # its queue was empty, and a later request makes the plan outdated
 

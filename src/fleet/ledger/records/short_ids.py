@@ -1,10 +1,10 @@
-"""Finds the id that a short id stands for (`model/short_ids.py`), in a range of an index."""
+"""Finds the id that a short id stands for (`model/base/short_ids.py`), in a range of an index."""
 
 from typing import Final, Literal
 
 from fleet.ledger.db.statements import Source, Sql
+from fleet.model.base.short_ids import is_short_id
 from fleet.model.errors import Conflict
-from fleet.model.short_ids import is_short_id
 
 Kind = Literal["instance", "snapshot", "operation", "decision", "task", "fencing", "backtest", "claim"]
 MATCHES_SHOWN_MAX: Final = 5

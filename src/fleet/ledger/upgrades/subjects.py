@@ -9,8 +9,8 @@ from enum import StrEnum
 from typing import Final
 
 from fleet.ledger.db.schema import metadata
-from fleet.model.resources import DIMENSIONS, EXCLUSIVE_DIMENSIONS
-from fleet.model.supply import Declarer
+from fleet.model.capacity.resources import DIMENSIONS, EXCLUSIVE_DIMENSIONS
+from fleet.model.capacity.supply import Declarer
 
 
 class Difference(StrEnum):

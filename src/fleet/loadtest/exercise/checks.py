@@ -6,7 +6,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from fleet.loadtest.exercise.harness import Harness, amounts, claims_of, equal
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 
 INVALID_VALUES: Final[dict[str, tuple[Any, ...]]] = {
     "a boolean": (True, False),

@@ -14,7 +14,7 @@ from fleet.cli.session import CliContext
 from fleet.client import ApiError, ClientError, Response, UnexpectedResponse
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import ApiTarget, in_real_time
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.simulation.driver import LoadDriver
 from fleet.simulation.scenario import Arrival, InstanceShape
 

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from fleet.measure.hardware.facts import Problem, Setup
-from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
-from fleet.model.domain import Domain
-from fleet.model.hardware import CELLS_MAX, Core, core_part
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.cpu_list import cpu_list_text, parse_cpu_list
+from fleet.model.hardware.hardware import CELLS_MAX, Core, core_part
 from fleet.sysfs.topology import Cell, cpus_of
 
 KEY: Final = "NODE_DEDICATED_CPUS"

@@ -5,9 +5,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from fleet.measure.hardware.facts import HostFacts, Problem, Setup
 from fleet.model import custom_resources
-from fleet.model.device_file import DeviceEntry
-from fleet.model.domain import Domain
-from fleet.model.hardware import GROUP_DEVICES_MAX, GROUPS_MAX, DeviceGroup, PciDevice
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.device_file import DeviceEntry
+from fleet.model.hardware.hardware import GROUP_DEVICES_MAX, GROUPS_MAX, DeviceGroup, PciDevice
 from fleet.model.input_errors import path_part
 from fleet.sysfs.pci import HARMLESS_DRIVERS, PciFunction, renumbered
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from fleet.model.device_file import DeviceEntry
+from fleet.model.hardware.device_file import DeviceEntry
 from fleet.sysfs.host_use import read_host_uses
 from fleet.sysfs.pci import PciFunction, read_bus
 from fleet.sysfs.topology import Cell, read_cells, read_slow_cpus

@@ -7,9 +7,9 @@ from typing import NamedTuple
 from fleet.measure.hardware.cores import judge_cores
 from fleet.measure.hardware.devices import Groups, judge_devices
 from fleet.measure.hardware.facts import HostFacts, Problem, Setup, read_host
-from fleet.model.device_file import DeviceEntry
-from fleet.model.domain import Domain
-from fleet.model.hardware import Core
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.device_file import DeviceEntry
+from fleet.model.hardware.hardware import Core
 
 
 class Judgement(NamedTuple):

@@ -12,11 +12,11 @@ from fleet.measure.hardware.facts import HostFacts, Setup, read_host
 from fleet.measure.hardware.judge import Judgement, judge
 from fleet.measure.hardware.load import CpuLoad
 from fleet.measure.hardware.pages import PoolKey, foreign_pages, stranded_pages
-from fleet.model.capacity import floored_product
-from fleet.model.config_value import ConfigError
-from fleet.model.device_file import DeviceEntry
-from fleet.model.domain import Domain
-from fleet.model.hardware import PAGE_SIZES_MB, CellOffer, HardwareOffer, PagePool
+from fleet.model.capacity.capacity import floored_product
+from fleet.model.config.config_value import ConfigError
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.device_file import DeviceEntry
+from fleet.model.hardware.hardware import PAGE_SIZES_MB, CellOffer, HardwareOffer, PagePool
 from fleet.sysfs import ROOT
 from fleet.sysfs.topology import Cell, CellPages, cpus_of, read_pages, read_promised_pages, reserved_mb
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from fleet.measure.hardware.cores import why_unusable
 from fleet.measure.hardware.facts import Problem
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.sysfs.topology import Cell, CellPages
 
 

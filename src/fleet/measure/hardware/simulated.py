@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from fleet.measure.facts import NO_LOAD
 from fleet.measure.hardware.facts import HostFacts
 from fleet.measure.simulated_node import SimulatedNode
-from fleet.model.device_file import DeviceEntry
+from fleet.model.hardware.device_file import DeviceEntry
 from fleet.sysfs.pci import PciFunction
 from fleet.sysfs.topology import CellPages
 

@@ -13,10 +13,10 @@ import yaml
 from fleet.measure.hardware.cores import commonest_size, why_unusable
 from fleet.measure.hardware.facts import HostFacts, Setup
 from fleet.measure.hardware.judge import judge
-from fleet.model.cpu_list import cpu_list_text
-from fleet.model.device_file import DeviceEntry
-from fleet.model.domain import Domain
-from fleet.model.hardware import PAGE_SIZES, Core
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.cpu_list import cpu_list_text
+from fleet.model.hardware.device_file import DeviceEntry
+from fleet.model.hardware.hardware import PAGE_SIZES, Core
 from fleet.sysfs.pci import PciFunction
 from fleet.sysfs.topology import Cell, CellPages
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.model.decision import Decision
 from fleet.model.request import PlacementRequest
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.explain.audit import SHOWN_MAX, apply_step, figures, filter_steps, is_forced, scoring, trace_of
 from fleet.placement.explain.explanation import abbreviate, counted, filters_where
 from fleet.placement.formats.record import StoredDecision

@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.model.capacity import demand_at_admission, to_milli
-from fleet.model.decision import Decision
+from fleet.model.capacity.capacity import demand_at_admission, to_milli
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DimensionFigure
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import CLUSTER_DIMENSIONS, DimensionFigure
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.columns import UNKNOWN, Ints, Mask, shown, shown_milli
 from fleet.placement.explain.explanation import filters_where
 from fleet.placement.formats.record import STORED_NODES_MAX, StoredDecision

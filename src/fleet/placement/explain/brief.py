@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from fleet.model.decision import Decision
-from fleet.model.resources import DIMENSIONS, amount_text, noun_of
-from fleet.model.storage_pools import pool_of
+from fleet.model.capacity.resources import DIMENSIONS, amount_text, noun_of
+from fleet.model.scheduling.decision import Decision
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement import stocks
 from fleet.placement.columns import COLUMN_MAX, Ints
 from fleet.placement.explain import cells, explanation

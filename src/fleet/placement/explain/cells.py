@@ -8,8 +8,8 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from fleet.model.hardware import is_device
-from fleet.model.supply import Need, held_of
+from fleet.model.capacity.supply import Need, held_of
+from fleet.model.hardware.hardware import is_device
 from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns

@@ -14,10 +14,10 @@ from typing import Any, Final, Self
 
 import numpy as np
 
-from fleet.model.admission import NAMESPACE_STAGES, PAYER_STAGES, Stage
-from fleet.model.decision import Decision
-from fleet.model.payer import Payer
+from fleet.model.capacity.admission import NAMESPACE_STAGES, PAYER_STAGES, Stage
+from fleet.model.capacity.payer import Payer
 from fleet.model.request import Placement, PlacementRequest, Reason
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain import payer_edits, what_if
 from fleet.placement.explain.command import Command

@@ -5,10 +5,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from fleet.model import closed_pools, storage_pools
+from fleet.model.capacity.supply import Need
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.request import PlacementRequest
-from fleet.model.supply import Need
+from fleet.model.storage import closed_pools, storage_pools
 from fleet.placement import stocks
 from fleet.placement.columns import Ints
 from fleet.placement.explain.edits import (

@@ -9,14 +9,14 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.capacity import T
+from fleet.model.capacity.capacity import T
+from fleet.model.capacity.payer import Payer
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, amount_text
+from fleet.model.capacity.supply import totals_of
 from fleet.model.custom_resources import is_custom, without_zeros
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
-from fleet.model.payer import Payer
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, amount_text
-from fleet.model.storage_pools import resource_name
-from fleet.model.supply import totals_of
+from fleet.model.storage.storage_pools import resource_name
 from fleet.placement import stocks
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns

@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model import storage_pools
-from fleet.model.decision import Decision
-from fleet.model.resources import DIMENSIONS, amount_text, noun_of
+from fleet.model.capacity.resources import DIMENSIONS, amount_text, noun_of
+from fleet.model.scheduling.decision import Decision
+from fleet.model.storage import storage_pools
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import COLUMN_MAX, CORDONED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import cells

@@ -3,14 +3,15 @@
 from dataclasses import replace
 from typing import Final
 
-from fleet.model import machine_types, storage_pools
-from fleet.model.admission import Stage
-from fleet.model.arch import ARM64
-from fleet.model.capacity import floored_product
+from fleet.model.base.arch import ARM64
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.capacity import floored_product
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts, amount_text
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
-from fleet.model.node import NodeRecord
+from fleet.model.domains import machine_types
+from fleet.model.nodes.node import NodeRecord
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, amount_text
+from fleet.model.storage import storage_pools
 from fleet.placement.explain import payer_edits, what_if
 from fleet.placement.explain.edits import AMOUNTS, Edit, updated
 from fleet.placement.explain.explanation import counted

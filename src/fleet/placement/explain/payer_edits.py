@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from fleet.model.admission import Stage
-from fleet.model.payer import Denial, Payer
-from fleet.model.quota import use_text
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, DimensionFigure, amount_text
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.payer import Denial, Payer
+from fleet.model.capacity.quota import use_text
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS, DimensionFigure, amount_text
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.edits import Edit, amount_fields, amount_of, change_of, in_whole_pages, updated
 from fleet.placement.explain.explanation import amounts_text

@@ -13,11 +13,11 @@ from typing import NamedTuple, Self
 
 import numpy as np
 
-from fleet.model.decision import Decision
-from fleet.model.payer import Bill, Denial, Payer
+from fleet.model.capacity.payer import Bill, Denial, Payer
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import totals_of
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import Amounts
-from fleet.model.supply import totals_of
+from fleet.model.scheduling.decision import Decision
 from fleet.placement import stocks
 from fleet.placement.choice import best_node
 from fleet.placement.explain.edits import Edit, updated

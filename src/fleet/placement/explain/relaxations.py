@@ -13,14 +13,14 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.model import storage_pools
+from fleet.model.capacity.payer import Payer
+from fleet.model.capacity.resources import DIMENSIONS, amount_text
 from fleet.model.custom_resources import is_custom
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.labels import LABELS_MAX, is_label, selector_text
-from fleet.model.payer import Payer
 from fleet.model.request import Placement, PlacementRequest, Reason
-from fleet.model.resources import DIMENSIONS, amount_text
-from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
+from fleet.model.scheduling.labels import LABELS_MAX, is_label, selector_text
+from fleet.model.scheduling.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
+from fleet.model.storage import storage_pools
 from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, COLUMN_MAX, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import cells, explanation, what_if

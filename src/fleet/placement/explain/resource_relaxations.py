@@ -5,10 +5,10 @@ from functools import partial
 
 import numpy as np
 
-from fleet.model.hardware import PAGE_SIZES_MB, locked_mb_of
+from fleet.model.capacity.resources import HUGE_PAGES, LOCKED_MEMORY
+from fleet.model.capacity.supply import Declarer, Need
+from fleet.model.hardware.hardware import PAGE_SIZES_MB, locked_mb_of
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import HUGE_PAGES, LOCKED_MEMORY
-from fleet.model.supply import Declarer, Need
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import what_if

@@ -10,9 +10,9 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.capacity import charged, to_milli
+from fleet.model.capacity.capacity import charged, to_milli
+from fleet.model.capacity.resources import LOCKED_MEMORY
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import LOCKED_MEMORY
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.explain import cells

@@ -4,12 +4,12 @@ from collections.abc import Mapping
 
 import numpy as np
 
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, LOCKED_MEMORY, amount_text
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Need
 from fleet.model.custom_resources import is_custom
-from fleet.model.hardware import page_size_of
-from fleet.model.resources import CELL_MEMORY, CORES, LOCKED_MEMORY, amount_text
-from fleet.model.stock import Stock
-from fleet.model.storage_pools import pool_of
-from fleet.model.supply import Need
+from fleet.model.hardware.hardware import page_size_of
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement import stocks
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import cells

@@ -9,9 +9,9 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.gpu_inventory import GpuRequest, is_gpu
-from fleet.model.stock import Stock
-from fleet.model.supply import Need, Supply
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Need, Supply
+from fleet.model.hardware.gpu_inventory import GpuRequest, is_gpu
 from fleet.placement import stocks
 from fleet.placement.columns import Ints
 from fleet.placement.fleet_columns import FleetColumns

@@ -6,17 +6,17 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Any, Final
 
-from fleet.model.capacity import demand_at_admission, floored_product, to_milli
-from fleet.model.features import Feature
-from fleet.model.gpu_inventory import GpuInventory
-from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
-from fleet.model.hardware import GROUPS_MAX
-from fleet.model.labels import can_be_declared
-from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
+from fleet.model.capacity.capacity import demand_at_admission, floored_product, to_milli
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, DIMENSIONS, LOCKED_MEMORY, Amounts, Limits
+from fleet.model.capacity.supply import Holding, Need, Supply, only_shared
+from fleet.model.hardware.gpu_inventory import GpuInventory
+from fleet.model.hardware.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
+from fleet.model.hardware.hardware import GROUPS_MAX
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import CapacityRow, NodeRecord, NodeState, Offer
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, LOCKED_MEMORY, Amounts, Limits
-from fleet.model.rules import Operator, Resource, leaves, within_keys
-from fleet.model.supply import Holding, Need, Supply, only_shared
+from fleet.model.scheduling.labels import can_be_declared
+from fleet.model.scheduling.rules import Operator, Resource, leaves, within_keys
 from fleet.placement import locked_memory, stocks
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, LocalCharge

@@ -13,21 +13,22 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, create_model, model_validator
 
-from fleet.model import pressure, storage_pools
 from fleet.model.body_problems import problems_of
-from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.cluster_network import ClusterNetwork
-from fleet.model.config_value import ConfigError
+from fleet.model.capacity.capacity import expected_demand, missed_by_sample, pending_amount
+from fleet.model.capacity.resources import AMOUNT_MAX, Amounts
+from fleet.model.capacity.supply import Declarer, Holding, Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.config.config_value import ConfigError
 from fleet.model.errors import InvalidRequest
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
-from fleet.model.gpu_report import duplicate_uuids
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory, MigInstance
+from fleet.model.hardware.gpu_report import duplicate_uuids
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.nodes import pressure
+from fleet.model.nodes.node import NodeRecord, NodeState, Offer, Scheduling
+from fleet.model.nodes.sample import SPINDLES_BUSY
 from fleet.model.request import Affinity, GpuKind, GpuProfile, Rules
-from fleet.model.resources import AMOUNT_MAX, Amounts
-from fleet.model.sample import SPINDLES_BUSY
-from fleet.model.supply import Declarer, Holding, Supply
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
+from fleet.model.storage import storage_pools
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
 from fleet.placement.fleet_columns import FleetColumns

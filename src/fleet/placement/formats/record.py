@@ -18,14 +18,14 @@ from uuid import UUID
 
 import numpy as np
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.cluster_network import ClusterNetwork
-from fleet.model.decision import Decision
-from fleet.model.gpu_inventory import NO_GPUS
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.node import Offer
-from fleet.model.stock import Stock
-from fleet.model.supply import Supply
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Supply
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import NO_GPUS
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.nodes.node import Offer
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
 from fleet.placement import retired_features
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask

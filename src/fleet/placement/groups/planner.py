@@ -14,14 +14,14 @@ from typing import Final, NamedTuple, Protocol, Self, runtime_checkable
 
 import numpy as np
 
-from fleet.model.admission import Stage
-from fleet.model.cluster_network import RangeRoom
-from fleet.model.decision import Decision
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.node import Offer
-from fleet.model.payer import Bill, Denial
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.payer import Bill, Denial
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.nodes.node import Offer
 from fleet.model.request import PlacementRequest
-from fleet.model.rules import Resource, Rule, leaves
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
+from fleet.model.scheduling.rules import Resource, Rule, leaves
 from fleet.placement import stocks
 from fleet.placement.choice import best_node, choose, takeable
 from fleet.placement.columns import Mask

@@ -8,13 +8,13 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.cluster_network import RangeRoom
-from fleet.model.decision import Decision
-from fleet.model.instance_group import NODE
-from fleet.model.node import Offer
-from fleet.model.payer import Denial
+from fleet.model.capacity.payer import Denial
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.instances.instance_group import NODE
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.nodes.node import Offer
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.explain import payer_edits, what_if
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.counterfactuals import OBSTACLES_MAX, REMEDIES_MAX, Remedy

@@ -12,12 +12,12 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.affinity import TagMatch
-from fleet.model.capacity import pending_use, to_milli
-from fleet.model.decision import Decision
+from fleet.model.capacity.capacity import pending_use, to_milli
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, within_keys
+from fleet.model.scheduling.affinity import TagMatch
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.rules import AnyOf, Node, Operator, Resource, Rule, within_keys
 from fleet.placement import stocks
 from fleet.placement.choice import choose
 from fleet.placement.columns import Ints, Mask

@@ -8,9 +8,9 @@ alternative of an `any_of`. Companions are joined by a chain of such links. They
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import InstanceRequest
-from fleet.model.rules import Operator, Resource, leaves
+from fleet.model.scheduling.rules import Operator, Resource, leaves
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 
 Tags = Mapping[str, str | None]  # None matches any value

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.load import GuestLoad, NodeLoad
+from fleet.model.nodes.load import GuestLoad, NodeLoad
 from fleet.placement.columns import Mask
 from fleet.placement.moves.layout import Layout, Resident
 

@@ -12,9 +12,9 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.capacity import pending_use, to_milli
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.rules import Node
+from fleet.model.capacity.capacity import pending_use, to_milli
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
+from fleet.model.scheduling.rules import Node
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns

@@ -18,17 +18,17 @@ from typing import Final, NamedTuple, cast
 
 import numpy as np
 
-from fleet.model.affinity import TagMatch
-from fleet.model.arch import effective_arch
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.base.arch import effective_arch
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Holding, Need, totals_of
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
-from fleet.model.neighbour_rules import Tag, matching_tags
-from fleet.model.node import NodeAbilities
+from fleet.model.nodes.node import NodeAbilities
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.rules import Node, Operator, Resource, Rule, leaves
-from fleet.model.storage_pools import resource_name
-from fleet.model.supply import Holding, Need, totals_of
+from fleet.model.scheduling.affinity import TagMatch
+from fleet.model.scheduling.neighbour_rules import Tag, matching_tags
+from fleet.model.scheduling.rules import Node, Operator, Resource, Rule, leaves
+from fleet.model.storage.storage_pools import resource_name
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.companions import find_companions

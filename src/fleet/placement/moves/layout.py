@@ -7,13 +7,13 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.capacity import demand_at_admission, lost_overcommit_mb, measured_share, pending_use, to_milli
-from fleet.model.hardware import is_device, locked_mb_of
-from fleet.model.neighbour_rules import NeighbourRules, Tag
+from fleet.model.capacity.capacity import demand_at_admission, lost_overcommit_mb, measured_share, pending_use, to_milli
+from fleet.model.capacity.supply import Holding, only_shared
+from fleet.model.hardware.hardware import is_device, locked_mb_of
 from fleet.model.request import PlacementRequest
-from fleet.model.rules import Operator, Resource, leaves
-from fleet.model.storage_pools import pool_of
-from fleet.model.supply import Holding, only_shared
+from fleet.model.scheduling.neighbour_rules import NeighbourRules, Tag
+from fleet.model.scheduling.rules import Operator, Resource, leaves
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from fleet.model.decision import Decision
-from fleet.model.supply import totals_of
+from fleet.model.capacity.supply import totals_of
+from fleet.model.scheduling.decision import Decision
 from fleet.placement import stocks
 from fleet.placement.choice import best_node
 from fleet.placement.columns import LEDGER_AT, STATES

@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from fleet.model.capacity import limit_loss_mb
+from fleet.model.capacity.capacity import limit_loss_mb
+from fleet.model.capacity.resources import amount_text
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import held_of
 from fleet.model.custom_resources import is_custom
-from fleet.model.hardware import exclusive_of, locked_mb_of
+from fleet.model.hardware.hardware import exclusive_of, locked_mb_of
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import amount_text
-from fleet.model.stock import Stock
-from fleet.model.storage_pools import pool_of
-from fleet.model.supply import held_of
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement import stocks
 from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.explain.explanation import too_small

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.node import NodeAbilities
+from fleet.model.nodes.node import NodeAbilities
 
 
 class Way(Enum):

@@ -16,7 +16,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.pressure import ENDING_LEVEL, short_of_memory
+from fleet.model.nodes.pressure import ENDING_LEVEL, short_of_memory
 from fleet.placement.columns import Indexes
 from fleet.placement.moves.cpu_demand import IDLE_THREADS, CpuDemand, Reading
 from fleet.placement.moves.layout import Layout, PlannedMove

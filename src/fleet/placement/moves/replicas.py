@@ -7,7 +7,7 @@ them, or they avoid it too. A guest that merely keeps away from others may be th
 from collections.abc import Collection
 from typing import Final
 
-from fleet.model.rules import Operator, Rule
+from fleet.model.scheduling.rules import Operator, Rule
 from fleet.placement.columns import Mask
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.destinations import Destinations

@@ -15,8 +15,8 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.stock import Stock
-from fleet.model.supply import with_shared_use
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import with_shared_use
 from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import NodeIndex

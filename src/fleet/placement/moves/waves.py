@@ -14,7 +14,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.node import Scheduling
+from fleet.model.nodes.node import Scheduling
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
 from fleet.placement.columns import SCHEDULINGS, Ints, Mask

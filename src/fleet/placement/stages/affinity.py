@@ -8,7 +8,7 @@ A node under pressure does not set the score to reach while a calm one fits. If 
 
 import numpy as np
 
-from fleet.model.affinity import TagMatch
+from fleet.model.scheduling.affinity import TagMatch
 from fleet.placement.columns import Ints
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from fleet.model.affinity import TagMatch
+from fleet.model.scheduling.affinity import TagMatch
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

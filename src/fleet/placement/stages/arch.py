@@ -1,6 +1,6 @@
 """arch: keep the nodes with the architecture of the request, or else of its image. A node's default is `amd64`."""
 
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter

@@ -5,7 +5,7 @@ libvirt cannot give a MIG slice to a guest, so its nodes offer slices only to ex
 
 import numpy as np
 
-from fleet.model.gpu_report import BACKENDS_WITH_GPUS
+from fleet.model.hardware.gpu_report import BACKENDS_WITH_GPUS
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

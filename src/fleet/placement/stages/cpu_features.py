@@ -3,7 +3,7 @@
 A node whose worker has not reported its CPU is kept.
 """
 
-from fleet.model.cpu_features import missing_features
+from fleet.model.domains.cpu_features import missing_features
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter

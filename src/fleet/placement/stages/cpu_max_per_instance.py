@@ -1,6 +1,6 @@
 """cpu_max_per_instance: keep nodes whose hypervisor allows that many vCPUs for one domain."""
 
-from fleet.model.resources import CORES
+from fleet.model.capacity.resources import CORES
 from fleet.placement.columns import UNKNOWN
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

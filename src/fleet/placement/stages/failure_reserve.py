@@ -6,9 +6,9 @@ storage needs no disk reserve. Moves may use the reserve, and a resize is checke
 
 import numpy as np
 
-from fleet.model.capacity import reserve_headroom
+from fleet.model.capacity.capacity import reserve_headroom
+from fleet.model.capacity.resources import DIMENSIONS, Amounts
 from fleet.model.request import Reason
-from fleet.model.resources import DIMENSIONS, Amounts
 from fleet.placement import stocks
 from fleet.placement.columns import ENABLED, UNLIMITED, Mask
 from fleet.placement.fleet_columns import FleetColumns

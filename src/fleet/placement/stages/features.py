@@ -6,8 +6,8 @@ Only nodes whose worker has reported run real guests. All other nodes are kept.
 from functools import partial
 from typing import Final
 
-from fleet.model.features import FEATURES, Feature
-from fleet.model.node import Offer
+from fleet.model.nodes.features import FEATURES, Feature
+from fleet.model.nodes.node import Offer
 from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -5,8 +5,8 @@ letter case (`a100` matches `NVIDIA A100-SXM4-40GB`). On a legacy node, which on
 A card is not free while an instance holds another card of its IOMMU group.
 """
 
-from fleet.model.gpu import ambiguous_kind
-from fleet.model.gpu_inventory import form_of, free_units
+from fleet.model.hardware.gpu import ambiguous_kind
+from fleet.model.hardware.gpu_inventory import form_of, free_units
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -3,8 +3,8 @@
 Only nodes whose worker has reported run real guests. All other nodes are kept.
 """
 
-from fleet.model import machine_types
-from fleet.model.arch import ARM64, effective_arch
+from fleet.model.base.arch import ARM64, effective_arch
+from fleet.model.domains import machine_types
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter

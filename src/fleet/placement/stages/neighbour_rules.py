@@ -6,9 +6,9 @@ An evacuation ignores it if no other node is left.
 
 import numpy as np
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.neighbour_rules import Break
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest, Reason
+from fleet.model.scheduling.neighbour_rules import Break
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord

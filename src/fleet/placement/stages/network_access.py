@@ -5,8 +5,8 @@ It applies only to cluster networks, and to networks that a node closes to tenan
 
 from collections.abc import Callable
 
-from fleet.model.network_access import bypasses, lacks_filter, may_change, may_join, networks_on
-from fleet.model.node import Offer
+from fleet.model.networks.network_access import bypasses, lacks_filter, may_change, may_join, networks_on
+from fleet.model.nodes.node import Offer
 from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

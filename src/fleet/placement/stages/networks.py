@@ -1,7 +1,7 @@
 """networks: keep the nodes that have all requested networks. A request without networks gets the node's first one."""
 
-from fleet.model.fixed_addresses import names_only_mac
-from fleet.model.node import Offer
+from fleet.model.networks.fixed_addresses import names_only_mac
+from fleet.model.nodes.node import Offer
 from fleet.model.rate_limits import unlimitable
 from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from fleet.model.rules import Node, Operator, Resource, Rule, rules_form, within_keys
+from fleet.model.scheduling.rules import Node, Operator, Resource, Rule, rules_form, within_keys
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -10,8 +10,8 @@ A resize is checked only for its increase, so a lowered count takes nothing from
 
 from collections.abc import Sequence
 
-from fleet.model import storage_pools
-from fleet.model.supply import Need
+from fleet.model.capacity.supply import Need
+from fleet.model.storage import storage_pools
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -4,7 +4,7 @@ The larger of running and committed vCPUs counts. The limit is 0 until foreign u
 figures are reported first. With `ADMIT_UNSIZED_NODES`, a node without a ledger row gets its limit from its sample.
 """
 
-from fleet.model.capacity import limit_cpus
+from fleet.model.capacity.capacity import limit_cpus
 from fleet.placement.columns import UNKNOWN, UNLIMITED, shown
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

@@ -7,7 +7,7 @@ A migration or an evacuation only ranks such nodes last, because its guest may h
 them is planned only to balance, to relieve or to make room.
 """
 
-from fleet.model.sample import SPINDLES_BUSY
+from fleet.model.nodes.sample import SPINDLES_BUSY
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import MOVES, PlacementQuery

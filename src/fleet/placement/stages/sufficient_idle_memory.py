@@ -5,7 +5,7 @@ which the sample cannot include yet, is divided by the overcommit ratio and subt
 A guest that locks its memory must also fit the lower limit that results.
 """
 
-from fleet.model.resources import LOCKED_MEMORY
+from fleet.model.capacity.resources import LOCKED_MEMORY
 from fleet.placement import stocks
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown
 from fleet.placement.fleet_columns import FleetColumns

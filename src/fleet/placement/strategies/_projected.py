@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from fleet.model.capacity import exact_ratio, measured_use, projected_use, subscribed_use
+from fleet.model.capacity.capacity import exact_ratio, measured_use, projected_use, subscribed_use
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Floats, Indexes, Ints, Mask, shown
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import Fractions, Whole, keys, widened

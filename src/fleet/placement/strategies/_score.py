@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from fleet.model.capacity import headroom_score, ledger_headroom
+from fleet.model.capacity.capacity import headroom_score, ledger_headroom
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Indexes
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import LAST

@@ -9,7 +9,7 @@ For a sleepy request, sleepy memory counts less: `used - sl * (1 - 1/f) + reques
 
 import numpy as np
 
-from fleet.model.capacity import MEMORY_BANDS, exact_ratio
+from fleet.model.capacity.capacity import MEMORY_BANDS, exact_ratio
 from fleet.placement.columns import Indexes
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.fractions import LAST, keys

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.gpu_inventory import GpuRequest
-from fleet.model.resources import DIMENSIONS
+from fleet.model.capacity.resources import DIMENSIONS
+from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.placement.columns import ENABLED, Indexes, Ints
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.mix import Shape, Weighted

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from fleet.model.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
+from fleet.model.capacity.capacity import WEIGHT_FLOOR, load_band, load_headroom_milli, memory_band, to_milli
 from fleet.placement.columns import COLUMN_MAX, UNKNOWN, UNLIMITED, Floats, Indexes, Ints, Mask, shown, shown_milli
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery

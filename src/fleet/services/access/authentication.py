@@ -30,7 +30,7 @@ from fleet.ledger.records.access.namespace_keys import Credential
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.ledger.records.access.secrets import shared
 from fleet.model.errors import DatabaseUnavailable, Unauthenticated
-from fleet.model.node_token import expiry_us
+from fleet.model.nodes.node_token import expiry_us
 from fleet.model.request import is_name
 from fleet.names import SYSTEM
 from fleet.release import RELEASE, is_older

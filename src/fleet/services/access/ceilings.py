@@ -1,6 +1,6 @@
 """What a namespace's ceilings rule out on the present nodes."""
 
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 from fleet.model.rate_limits import RateLimits
 from fleet.services.base.context import Context
 

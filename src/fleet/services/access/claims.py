@@ -19,9 +19,9 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model import custom_resources, errors
+from fleet.model.capacity.resources import Amounts
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT
 from fleet.model.request import is_name
-from fleet.model.resources import Amounts
 from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.idempotency import RetryKey, once

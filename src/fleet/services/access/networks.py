@@ -11,12 +11,12 @@ from fleet.ledger.networks.members import Member
 from fleet.ledger.networks.records import StoredNetwork
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.cluster_network import ClusterNetwork, RangeRoom
 from fleet.model.errors import NoSuch
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import InstanceState
-from fleet.model.network_access import lacks_filter
-from fleet.model.node import Offer
+from fleet.model.networks.cluster_network import ClusterNetwork, RangeRoom
+from fleet.model.networks.network_access import lacks_filter
+from fleet.model.nodes.node import Offer
 from fleet.model.spelling import suggestion
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from fleet.ledger.db.database import Database
 from fleet.ledger.quotas import quota_counters, quota_limits
 from fleet.ledger.records.access import namespaces
+from fleet.model.capacity.quota import Quota, only_resources
+from fleet.model.capacity.resources import DIMENSIONS
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT, DECLARED_MAX, merged
 from fleet.model.errors import NoSuch
 from fleet.model.input_errors import invalid
-from fleet.model.quota import Quota, only_resources
 from fleet.model.request import is_name
-from fleet.model.resources import DIMENSIONS
 from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.declared_resources import require_declared
 

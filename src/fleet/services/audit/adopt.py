@@ -17,18 +17,19 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
-from fleet.model import disk_identity, present_virtual_hardware
-from fleet.model.admission import Admitted
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
+from fleet.model.capacity.admission import Admitted
 from fleet.model.data_disks import as_stored
-from fleet.model.domain import Domain
+from fleet.model.domains import present_virtual_hardware
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.newer_record import REVISION_MAX
 from fleet.model.errors import Conflict, InvalidRequest, NameTaken, NoSuch, NotFound
-from fleet.model.gpu_report import Unit
 from fleet.model.guest_address import valid_macs
+from fleet.model.hardware.gpu_report import Unit
 from fleet.model.image import Firmware, Image, ImageFormat, without_file
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.newer_record import REVISION_MAX
 from fleet.model.request import PlacementRequest, is_name
+from fleet.model.storage import disk_identity
 from fleet.model.virtual_hardware import VirtualHardware
 from fleet.services.audit import found_disks, found_hardware
 from fleet.services.audit.domain_corrections import charge_for, state_of

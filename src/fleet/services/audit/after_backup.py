@@ -22,10 +22,10 @@ from fleet.ledger.records.queue import migration
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.snapshots import descents, disk_snapshots
 from fleet.ledger.records.task_state import tasks
-from fleet.model.disk_move import MovePhase
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
-from fleet.model.task import Task, TaskKind, TaskState
+from fleet.model.storage.disk_move import MovePhase
+from fleet.model.tasks.task import Task, TaskKind, TaskState
 from fleet.services.audit import survey
 from fleet.services.operations.engine.undo import Leftovers, abort_move
 

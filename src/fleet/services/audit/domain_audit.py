@@ -8,10 +8,10 @@ from typing import Final
 
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.records import images
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.base.short_ids import abbreviates
+from fleet.model.domains.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
-from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.short_ids import abbreviates
+from fleet.model.nodes.node import WITHOUT_DRIVER
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference, differences
 from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes

@@ -13,11 +13,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import surveys
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
-from fleet.model.domain import ComparedNode, Domain, DomainState
+from fleet.model.domains.domain import ComparedNode, Domain, DomainState
+from fleet.model.domains.newer_record import is_later
 from fleet.model.errors import FleetError, NodeNotFound
 from fleet.model.lifecycle import InstanceState
-from fleet.model.newer_record import is_later
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.services.audit import found_hardware
 from fleet.services.audit.domain_corrections import (
     events_of,

@@ -16,13 +16,13 @@ from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge, Wri
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.domains.domain import ComparedNode, Domain
+from fleet.model.instances.sizes import GuestSizes, Size, larger, smaller
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.audit import found_disks, found_hardware
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference, unconfirmed_differences
 from fleet.services.base.calls import NodeScope

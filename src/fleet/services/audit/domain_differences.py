@@ -8,7 +8,7 @@ from enum import StrEnum
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import ExpectedInstance
 from fleet.ledger.db.database import Database
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.domains.domain import ComparedNode, Domain
 from fleet.model.lifecycle import InstanceState
 from fleet.services.audit import found_disks
 

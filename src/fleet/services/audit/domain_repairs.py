@@ -13,8 +13,8 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import KEEP_DISKS
-from fleet.model.operation_params import CleanParams
+from fleet.model.operations.operation import KEEP_DISKS
+from fleet.model.operations.operation_params import CleanParams
 from fleet.services.audit import adopt, domain_corrections, found_disks
 from fleet.services.audit.domain_audit import Audit
 from fleet.services.audit.domain_differences import DifferenceKind, DomainDifference

@@ -12,12 +12,12 @@ from pydantic import TypeAdapter, ValidationError
 
 from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import disk_identity, storage_pools
 from fleet.model.data_disks import DataDisks, as_stored
-from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.input_errors import invalid
+from fleet.model.storage import disk_identity, storage_pools
+from fleet.model.storage.disk_identity import DiskIds
 from fleet.services.base.calls import NodeScope
 
 _REQUESTED: Final = TypeAdapter(DataDisks)

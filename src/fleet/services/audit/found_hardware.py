@@ -6,13 +6,13 @@ from typing import Any
 
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model.admission import Charge
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
+from fleet.model.domains.domain import Domain, DomainState, StopCause
 from fleet.model.errors import Conflict
-from fleet.model.hardware import Assignment
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.supply import Need
 from fleet.services.inventory.offer_limits import assignment_problem
 
 

@@ -8,7 +8,7 @@ from fleet.ledger import updates
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.records import cdroms, images, instances
-from fleet.model.domain import Domain
+from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState
 from fleet.services.audit import adopt, domain_comparison, domain_corrections

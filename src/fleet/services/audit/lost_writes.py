@@ -18,13 +18,13 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
-from fleet.model.domain import ComparedNode, DomainState
+from fleet.model.domains.domain import ComparedNode, DomainState
+from fleet.model.domains.newer_record import is_later
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.lifecycle import POWERED, OperationKind
-from fleet.model.newer_record import is_later
-from fleet.model.node import WITHOUT_DRIVER, NodeState
-from fleet.model.operation import KEEP_DISKS
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import WITHOUT_DRIVER, NodeState
+from fleet.model.operations.operation import KEEP_DISKS
+from fleet.model.operations.operation_params import CleanParams
 from fleet.services.audit import adopt
 from fleet.services.audit.domain_differences import DifferenceKind, differences
 from fleet.services.base.context import Context

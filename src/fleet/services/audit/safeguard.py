@@ -26,12 +26,12 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import ComparedNode, Domain, DomainState
+from fleet.model.domains.domain import ComparedNode, Domain, DomainState
+from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, is_later
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.newer_record import DESTRUCTIVE_KINDS, is_later
-from fleet.model.node import WITHOUT_DRIVER, NodeState
-from fleet.model.operation import CHANGING_STEP, REPLACING_STEP, WorkResult
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import WITHOUT_DRIVER, NodeState
+from fleet.model.operations.operation import CHANGING_STEP, REPLACING_STEP, WorkResult
+from fleet.model.operations.operation_params import CleanParams
 from fleet.services.audit import domain_corrections, survey
 from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.base.notices import notify

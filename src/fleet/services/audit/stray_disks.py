@@ -6,8 +6,8 @@ from functools import cached_property
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import Leftover, LeftoverOrigin
 from fleet.model.lifecycle import OperationKind
+from fleet.model.storage.leftovers import Leftover, LeftoverOrigin
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.leftovers import catalogue

@@ -18,10 +18,10 @@ from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.surveys import Expectation, SurveyedNode, SurveyState
 from fleet.ledger.records.instance_queries import identities
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.domains.newer_record import is_later
 from fleet.model.errors import Conflict, WorkerUnavailable
-from fleet.model.newer_record import is_later
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.services.base.context import Context
 from fleet.services.operations.node.domain_search import PARALLEL_NODES
 from fleet.services.operations.node.node_queries import ask_whole_domains

@@ -11,10 +11,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.networks import records
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.history import request_history
-from fleet.model.backtest import BacktestRequest
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, owned_units
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.timestamps import iso
+from fleet.model.base.timestamps import iso
+from fleet.model.hardware.gpu_inventory import GpuInventory, GpuRequest, owned_units
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.services.backtest import window as windows
 from fleet.services.backtest.variants import Variant, measured_nodes, variants_of

@@ -17,8 +17,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.history import backtests, request_history
 from fleet.ledger.records.history.backtests import Backtest, BacktestState
-from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import Conflict, DatabaseUnavailable, NoSuch
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.access.caller import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger

@@ -14,8 +14,8 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.history import backtests
-from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import FleetError, NoSuch
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.backtest.comparison import compare
 
 

@@ -8,14 +8,14 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows
-from fleet.model.backtest import AddedNodes, BacktestRequest
-from fleet.model.capacity import memory_reserved_mb
-from fleet.model.cluster_config import ClusterConfig, cluster_key
-from fleet.model.config_value import ConfigError
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory
+from fleet.model.capacity.capacity import memory_reserved_mb
+from fleet.model.capacity.resources import Amounts
+from fleet.model.config.cluster_config import ClusterConfig, cluster_key
+from fleet.model.config.config_value import ConfigError
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory
 from fleet.model.input_errors import invalid
-from fleet.model.node import NodeRecord
-from fleet.model.resources import Amounts
+from fleet.model.nodes.node import NodeRecord
+from fleet.model.scheduling.backtest import AddedNodes, BacktestRequest
 from fleet.model.spelling import suggestion
 from fleet.placement.stage import all_strategies, cluster_strategy, strategy_named
 from fleet.simulation.backtest.measurements import DAEMON_METRIC

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.history import decisions, request_history
-from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import InvalidRequest, NotFound
 from fleet.model.input_errors import invalid
+from fleet.model.instances.request_traits import Role
 from fleet.model.request import PlacementRequest, fields_with
-from fleet.model.request_traits import Role
+from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.record import time_of_changes
 from fleet.placement.seeded_random import SEED_MAX, name_hash

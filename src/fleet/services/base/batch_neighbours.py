@@ -11,9 +11,9 @@ from fleet.ledger.capacity.admission import BATCH_TOPOLOGY_NODES_MAX
 from fleet.ledger.nodes.neighbours import Neighbour
 from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instance_queries.watches import PlacedInstance
-from fleet.model.neighbour_rules import NeighbourRules, Search
 from fleet.model.request import PlacementRequest
-from fleet.model.rules import within_keys
+from fleet.model.scheduling.neighbour_rules import NeighbourRules, Search
+from fleet.model.scheduling.rules import within_keys
 from fleet.placement.instances import InstanceIndex
 from fleet.services.base.context import Context
 from fleet.services.base.neighbours import Searches, records_of, searches_of

@@ -9,7 +9,7 @@ from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import records
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, StrategyUnavailable
 from fleet.placement.stage import cluster_strategy
 from fleet.telemetry import get_logger

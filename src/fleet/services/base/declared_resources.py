@@ -7,7 +7,7 @@ from fleet.ledger.nodes import supplies
 from fleet.model.custom_resources import is_custom, undeclared, without_zeros
 from fleet.model.input_errors import invalid
 from fleet.model.request import InstanceRequest
-from fleet.model.storage_pools import pool_of
+from fleet.model.storage.storage_pools import pool_of
 
 
 def require_declared(db: Database, field: str, names: Collection[str], *, known: Collection[str]) -> None:

@@ -4,7 +4,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature, lacking_in_words
+from fleet.model.nodes.features import Feature, lacking_in_words
 
 
 def feature_refusal(node: NodeView | None, feature: Feature) -> Conflict | None:

@@ -12,17 +12,17 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, guest_rows
 from fleet.ledger.nodes.guest_rows import GuestRow, Version
 from fleet.ledger.records import images
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, HUGE_PAGES, Amounts
+from fleet.model.capacity.supply import totals_of
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool
 from fleet.model.errors import InvalidRequest
-from fleet.model.hardware import is_device, options_of
+from fleet.model.hardware.hardware import is_device, options_of
+from fleet.model.instances.request_traits import Role
 from fleet.model.lifecycle import Origin
-from fleet.model.network_access import reported_network
-from fleet.model.node import Offer
+from fleet.model.networks.network_access import reported_network
+from fleet.model.nodes.node import Offer
 from fleet.model.request import PlacementRequest, Reason, fields_with, guest_needs, image_needs, parse_placement_request
-from fleet.model.request_traits import Role
-from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, Amounts
-from fleet.model.supply import totals_of
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Needs
 from fleet.placement.moves.margins import Margins

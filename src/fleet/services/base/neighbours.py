@@ -14,8 +14,8 @@ from fleet.ledger.nodes import neighbours as rows
 from fleet.ledger.nodes.neighbours import Neighbour
 from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instance_queries.watches import PlacedInstance
-from fleet.model.neighbour_rules import Tag
 from fleet.model.request import PlacementRequest, Reason
+from fleet.model.scheduling.neighbour_rules import Tag
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.rules import tag_searches

@@ -14,13 +14,13 @@ from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.ledger.plan import Growth
 from fleet.ledger.records.history import decisions
-from fleet.model.capacity import to_milli
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.capacity import to_milli
+from fleet.model.capacity.supply import Need, Supply
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
-from fleet.model.gpu_inventory import GpuInventory, is_gpu
-from fleet.model.node import NodeRecord
-from fleet.model.storage_pools import pool_of
-from fleet.model.supply import Need, Supply
+from fleet.model.hardware.gpu_inventory import GpuInventory, is_gpu
+from fleet.model.nodes.node import NodeRecord
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement import stocks
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import CounterRow, LocalCharge, StorageUse

@@ -1,1 +1,4 @@
-"""The one list of troubles: finding them, and what the API shows of them. `model/condition.py` has the kinds."""
+"""The one list of troubles: finding them, and what the API shows of them.
+
+`model/conditions/condition.py` has the kinds.
+"""

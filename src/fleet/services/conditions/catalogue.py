@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.base.context import Context
 from fleet.services.conditions import (
     of_fencing,

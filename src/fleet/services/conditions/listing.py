@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass, replace
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions
-from fleet.model.condition import Condition, most_urgent_first
+from fleet.model.conditions.condition import Condition, most_urgent_first
 from fleet.model.errors import NotFound
 from fleet.services.conditions import of_attention, planned
 from fleet.services.monitoring import attention

@@ -12,12 +12,12 @@ from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.nodes.surveys import NodeInQuestion
 from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
-from fleet.model.broken_host import NETWORK_SECONDS
-from fleet.model.condition import Condition, Findings, Severity, as_sentence, further_cases
-from fleet.model.condition import ConditionKind as Kind
+from fleet.model.capacity.resources import amount_text
+from fleet.model.conditions.condition import Condition, Findings, Severity, as_sentence, further_cases
+from fleet.model.conditions.condition import ConditionKind as Kind
 from fleet.model.lifecycle import OperationKind
-from fleet.model.pause_causes import pause_cause
-from fleet.model.resources import amount_text
+from fleet.model.power.pause_causes import pause_cause
+from fleet.model.tasks.broken_host import NETWORK_SECONDS
 from fleet.names import qualified
 from fleet.placement.explain.explanation import counted
 from fleet.services.monitoring.attention import Attention, Failure

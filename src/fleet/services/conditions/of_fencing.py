@@ -5,9 +5,9 @@ from functools import partial
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fence_tests, fencings, node_registry
-from fleet.model.condition import Condition, Severity, as_sentence
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.conditions.condition import Condition, Severity, as_sentence
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.conditions.probes import Probe
 from fleet.services.fencing.daily_test import FAILURES_MIN
 

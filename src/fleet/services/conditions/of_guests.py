@@ -12,9 +12,9 @@ from fleet.ledger.checks import neglected
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import summaries
-from fleet.model.condition import Condition, Severity, one_line
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.tpm import TpmTrouble
+from fleet.model.conditions.condition import Condition, Severity, one_line
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.domains.tpm import TpmTrouble
 from fleet.placement.explain.explanation import counted
 from fleet.services.conditions.probes import Probe
 from fleet.services.tasks.steps import listed

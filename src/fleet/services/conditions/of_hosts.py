@@ -13,10 +13,10 @@ from fleet.ledger.checks import host_health
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import conditions
-from fleet.model import fullness
-from fleet.model.condition import Condition, Severity, one_line
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.host_health import SKEW_ENDS_SECONDS, SKEW_SECONDS, HostHealth
+from fleet.model.conditions.condition import Condition, Severity, one_line
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.nodes.host_health import SKEW_ENDS_SECONDS, SKEW_SECONDS, HostHealth
+from fleet.model.storage import fullness
 from fleet.services.conditions.probes import Probe
 from fleet.services.tasks.steps import listed
 

@@ -11,11 +11,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.nodes import maintenance_nodes, returns
 from fleet.ledger.records.control_plane import conditions
-from fleet.model.condition import Condition, Severity
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.maintenance import IN_WAVE
-from fleet.model.node import Scheduling
-from fleet.model.timestamps import format_minute
+from fleet.model.base.timestamps import format_minute
+from fleet.model.conditions.condition import Condition, Severity
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.maintenance import IN_WAVE
 from fleet.services.audit.domain_differences import DifferenceKind
 from fleet.services.base.context import Context
 from fleet.services.conditions.probes import Probe

@@ -7,8 +7,8 @@ from typing import Final
 from fleet.ledger.backup import offsite
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.model.condition import Condition, Severity, one_line
-from fleet.model.condition import ConditionKind as Kind
+from fleet.model.conditions.condition import Condition, Severity, one_line
+from fleet.model.conditions.condition import ConditionKind as Kind
 from fleet.services.conditions.probes import Probe
 
 OVERDUE_HOURS: Final = 48  # from the beginning of one set, so the next has a day to end

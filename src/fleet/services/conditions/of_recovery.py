@@ -6,11 +6,11 @@ from typing import Final, NamedTuple
 
 from fleet.ledger.nodes import outages, returns
 from fleet.ledger.records.task_state import tasks
-from fleet.model.condition import Condition, Severity, as_sentence
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.fence_conditions import FenceReason, Outage
-from fleet.model.task import MoveState, Task, TaskKind
-from fleet.model.timestamps import format_minute
+from fleet.model.base.timestamps import format_minute
+from fleet.model.conditions.condition import Condition, Severity, as_sentence
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.fencing.fence_conditions import FenceReason, Outage
+from fleet.model.tasks.task import MoveState, Task, TaskKind
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.conditions.probes import Probe

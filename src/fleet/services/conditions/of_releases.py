@@ -6,7 +6,7 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import releases
-from fleet.model.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.release import RELEASE
 from fleet.services.access.node_releases import upgrade_command
 from fleet.services.conditions.probes import Probe

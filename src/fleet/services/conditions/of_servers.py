@@ -9,10 +9,10 @@ from fleet.ledger.db import replication
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.replication import Member, State
 from fleet.ledger.records.control_plane import conditions
-from fleet.model.condition import Condition, Severity
-from fleet.model.condition import ConditionKind as Kind
+from fleet.model.conditions.condition import Condition, Severity
+from fleet.model.conditions.condition import ConditionKind as Kind
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.queue import redundancy
 from fleet.queue.connection import connect, ping
 from fleet.services.conditions import planned

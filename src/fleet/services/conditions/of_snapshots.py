@@ -6,9 +6,9 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks
-from fleet.model.condition import Condition, Severity, as_sentence
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.disk_snapshot import Damage
+from fleet.model.conditions.condition import Condition, Severity, as_sentence
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.snapshots.disk_snapshot import Damage
 from fleet.services.conditions.probes import Probe
 from fleet.services.disk_snapshots.remedies import offsite_remedy
 

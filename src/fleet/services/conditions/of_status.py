@@ -7,9 +7,9 @@ from typing import Final
 
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import conditions
-from fleet.model.condition import Condition, ConditionKind, Severity, as_sentence
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.maintenance import IN_WAVE
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity, as_sentence
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.tasks.maintenance import IN_WAVE
 from fleet.services.base.context import Context
 from fleet.services.conditions.probes import Probe
 from fleet.services.monitoring.status.host_names import HostNames

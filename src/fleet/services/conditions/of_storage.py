@@ -11,9 +11,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.control_plane import conditions
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_usage
-from fleet.model import fullness
-from fleet.model.condition import Condition, Severity
-from fleet.model.condition import ConditionKind as Kind
+from fleet.model.conditions.condition import Condition, Severity
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.storage import fullness
 from fleet.services.conditions.probes import Probe
 from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
 from fleet.services.tasks.steps import listed

@@ -14,11 +14,11 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.model.condition import MORE, Condition
-from fleet.model.condition import ConditionKind as Kind
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.maintenance import IN_WAVE
-from fleet.model.task import TaskState
+from fleet.model.conditions.condition import MORE, Condition
+from fleet.model.conditions.condition import ConditionKind as Kind
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.tasks.maintenance import IN_WAVE
+from fleet.model.tasks.task import TaskState
 from fleet.queue.redundancy import Address
 
 _OF_CROWDING: Final = frozenset({Kind.NODE_UNDER_PRESSURE, Kind.RULES_BROKEN})

@@ -7,7 +7,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.ledger.records.control_plane.leases import LeaderLease
-from fleet.model.condition import CASES_MAX, Condition, ConditionKind, Findings, further_cases, most_urgent_first
+from fleet.model.conditions.condition import (
+    CASES_MAX,
+    Condition,
+    ConditionKind,
+    Findings,
+    further_cases,
+    most_urgent_first,
+)
 from fleet.telemetry import get_logger, logged_errors
 
 CPU_SHARE: Final = 0.0005  # of each probe; in a large fleet, it runs less often

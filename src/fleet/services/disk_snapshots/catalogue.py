@@ -9,13 +9,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances, short_ids
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
-from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
-from fleet.model.new_virtual_hardware import as_in_snapshot
+from fleet.model.instances.new_virtual_hardware import as_in_snapshot
 from fleet.model.request import InstanceRequest
+from fleet.model.snapshots.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.spelling import suggestion
 from fleet.names import qualified
 from fleet.services.base.context import Context

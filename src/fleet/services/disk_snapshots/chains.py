@@ -4,10 +4,10 @@ from collections.abc import Collection, Iterator, Sequence
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks, snapshot_holds
-from fleet.model import snapshot_chains
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Link, sums_part
 from fleet.model.errors import Conflict
-from fleet.model.snapshot_chains import Stored, StoredFile
+from fleet.model.snapshots import snapshot_chains
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState, Link, sums_part
+from fleet.model.snapshots.snapshot_chains import Stored, StoredFile
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import verification
 from fleet.services.disk_snapshots.sharing import unless_hanging

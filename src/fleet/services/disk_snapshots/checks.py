@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
-from fleet.model.units import GIB, MIB
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.storage.formats.image_file import BadImage, read_new_facts
 

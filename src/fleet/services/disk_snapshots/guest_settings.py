@@ -3,13 +3,13 @@
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import saved_guests
-from fleet.model.board import board_version_of
+from fleet.model.domains.board import board_version_of
+from fleet.model.domains.present_virtual_hardware import as_booted
 from fleet.model.errors import FleetError
-from fleet.model.identity import Identity, cloud_init_id
-from fleet.model.interfaces import DERIVED_MACS_VERSION, seed_version_of
-from fleet.model.present_virtual_hardware import as_booted
-from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
-from fleet.model.stored_request import only_fields
+from fleet.model.instances.identity import Identity, cloud_init_id
+from fleet.model.instances.stored_request import only_fields
+from fleet.model.networks.interfaces import DERIVED_MACS_VERSION, seed_version_of
+from fleet.model.snapshots.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.names import qualified
 from fleet.services.disk_snapshots import catalogue
 

@@ -1,4 +1,4 @@
-"""Which snapshots are part of the history of an instance's present disk (`model/descent.py`)."""
+"""Which snapshots are part of the history of an instance's present disk (`model/snapshots/descent.py`)."""
 
 from typing import NamedTuple
 
@@ -6,14 +6,15 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import descents, disk_snapshots, history_clock
 from fleet.ledger.records.snapshots.descents import StoredDescent
-from fleet.model import descent, disk_identity
-from fleet.model.descent import Descent
-from fleet.model.disk_identity import DiskIds
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
-from fleet.model.operation import StoredOperation
-from fleet.model.operation_params import RestoreParams
+from fleet.model.operations.operation import StoredOperation
+from fleet.model.operations.operation_params import RestoreParams
 from fleet.model.request import InstanceRequest
+from fleet.model.snapshots import descent
+from fleet.model.snapshots.descent import Descent
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage import disk_identity
+from fleet.model.storage.disk_identity import DiskIds
 
 
 class Ancestor(NamedTuple):

@@ -20,11 +20,17 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import images
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
-from fleet.model.descent import new_disk
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, VARIABLES, Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, NameTaken, NotFound
 from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, without_file
+from fleet.model.snapshots.descent import new_disk
+from fleet.model.snapshots.disk_snapshot import (
+    IMPORT_IDLE_SECONDS_MAX,
+    VARIABLES,
+    Content,
+    DiskSnapshot,
+    DiskSnapshotState,
+)
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, checks, limits
 from fleet.services.disk_snapshots.sharing import proven_store

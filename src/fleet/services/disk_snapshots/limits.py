@@ -14,9 +14,9 @@ from dataclasses import dataclass
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import snapshot_usage
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.base.units import GIB
 from fleet.model.errors import Conflict
-from fleet.model.units import GIB
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 

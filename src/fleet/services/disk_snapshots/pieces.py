@@ -14,8 +14,8 @@ from typing import Final
 from blake3 import blake3
 
 from fleet.disk_stream.sums import BLOCK_BYTES
+from fleet.model.base.units import MIB
 from fleet.model.errors import Conflict
-from fleet.model.units import MIB
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.storage.files import fresh, fresh_size
 

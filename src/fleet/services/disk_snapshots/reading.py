@@ -7,9 +7,9 @@ from typing import BinaryIO
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_holds
-from fleet.model.disk_snapshot import SUMS_ID, DiskFile, DiskFiles, DiskSnapshot, sums_part
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import SUMS_ID, DiskFile, DiskFiles, DiskSnapshot, sums_part
 from fleet.services.disk_snapshots import chains, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 

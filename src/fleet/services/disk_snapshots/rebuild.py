@@ -23,10 +23,10 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.snapshots import disk_snapshots, hidden_snapshots, snapshot_checks
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.ledger.records.snapshots.snapshot_checks import Check
-from fleet.model import snapshot_chains
-from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.errors import Conflict
-from fleet.model.snapshot_chains import Stored
+from fleet.model.snapshots import snapshot_chains
+from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState, Link
+from fleet.model.snapshots.snapshot_chains import Stored
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 
 NAME_KEPT_CHARACTERS: Final = 54  # leaves room for a part of the uuid

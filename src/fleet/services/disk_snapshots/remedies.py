@@ -3,7 +3,7 @@
 from fleet.ledger.backup import offsite
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 
 
 def offsite_remedy(db: Database, snapshot: DiskSnapshot) -> str | None:

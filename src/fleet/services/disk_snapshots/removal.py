@@ -17,9 +17,9 @@ from dataclasses import replace
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, hidden_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
-from fleet.model.snapshot_chains import LINKS_MAX
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.snapshots.snapshot_chains import LINKS_MAX
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
-from fleet.model.disk_snapshot import DiskSnapshotState
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import DiskSnapshotState
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.time_limit import TimeLimit

@@ -28,11 +28,11 @@ from typing import BinaryIO, Final, Literal, Self
 from pydantic import BaseModel, ValidationError
 
 from fleet.config import Settings
-from fleet.model.disk_snapshot import Content, Damage, DiskSnapshot
+from fleet.model.base.units import GIB, MIB
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
-from fleet.model.saved_guest import SavedGuest
-from fleet.model.units import GIB, MIB
+from fleet.model.snapshots.disk_snapshot import Content, Damage, DiskSnapshot
+from fleet.model.snapshots.saved_guest import SavedGuest
 from fleet.storage.files import fresh, fresh_size, rename_durably
 
 MANIFEST: Final = "manifest.json"

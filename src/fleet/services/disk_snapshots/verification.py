@@ -4,8 +4,8 @@ from typing import Final, NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks
-from fleet.model.disk_snapshot import Damage, DiskSnapshot
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.sharing import proven_store
 

@@ -30,11 +30,11 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks
 from fleet.ledger.records.snapshots.snapshot_checks import Check
-from fleet.model import snapshot_chains
-from fleet.model.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
+from fleet.model.base.units import MIB
 from fleet.model.errors import Conflict, DatabaseUnavailable
-from fleet.model.snapshot_chains import Stored, StoredFile
-from fleet.model.units import MIB
+from fleet.model.snapshots import snapshot_chains
+from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
+from fleet.model.snapshots.snapshot_chains import Stored, StoredFile
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.sharing import proven_store

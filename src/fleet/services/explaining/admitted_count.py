@@ -4,9 +4,9 @@ from collections import Counter
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from fleet.model.admission import Stage
-from fleet.model.network_access import networks_on
-from fleet.model.payer import Denial
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.payer import Denial
+from fleet.model.networks.network_access import networks_on
 from fleet.model.request import PlacementRequest
 from fleet.placement.choice import best_node
 from fleet.placement.explain.payer_edits import bisect_largest

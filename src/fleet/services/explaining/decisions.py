@@ -12,10 +12,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.history.decisions import DecisionRow, DecisionSummary
-from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.formats import record as codec

@@ -9,15 +9,16 @@ from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import operations
 from fleet.ledger.records.instance_queries import instance_names, watches
-from fleet.model import closed_pools, custom_resources
-from fleet.model.admission import Stage
-from fleet.model.decision import Decision
+from fleet.model import custom_resources
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, FleetError, NeedsStop, RangeFull
-from fleet.model.guest_warnings import guest_warnings
+from fleet.model.instances.guest_warnings import guest_warnings
 from fleet.model.lifecycle import OperationKind
-from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import DEFAULT_NAME, InstanceRequest, PlacementRequest, Reason
-from fleet.model.resources import Amounts
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.neighbour_rules import warnings_of
+from fleet.model.storage import closed_pools
 from fleet.placement.choice import as_tried
 from fleet.placement.explain.counterfactuals import Remedy, search
 from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse

@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from fleet.model.ceilings import under_ceilings
+from fleet.model.capacity.ceilings import under_ceilings
 from fleet.model.input_errors import invalid
 from fleet.model.request import InstanceRequest, PlacementRequest, with_pools, with_restart
 from fleet.placement.cause import undeclared_resource, unknown_pool

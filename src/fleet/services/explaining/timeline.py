@@ -15,7 +15,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import EVERYTHING, EventFilter, EventView, Window
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.history.decisions import DecisionRow
-from fleet.model.decision import Decision
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.formats.record import decode_decision

@@ -6,8 +6,8 @@ from typing import Any
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries.instance_search import Position
-from fleet.model.affinity import parse_affinity
 from fleet.model.errors import InvalidRequest
+from fleet.model.scheduling.affinity import parse_affinity
 
 
 def find(db: Database) -> Iterator[dict[str, Any]]:

@@ -10,11 +10,11 @@ from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.json_schemas import IsoTime
+from fleet.model.base.json_schemas import IsoTime
+from fleet.model.base.timestamps import iso
 from fleet.model.lifecycle import Origin
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 from fleet.model.spelling import did_you_mean
-from fleet.model.timestamps import iso
-from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.formats.record import decode_decision

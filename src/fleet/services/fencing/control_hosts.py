@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import outages
 from fleet.ledger.records.control_plane import reconcilers
 from fleet.model.errors import ApiUnavailable
-from fleet.model.fence_conditions import OWN_HOST, FenceReason, FenceRefusal
+from fleet.model.fencing.fence_conditions import OWN_HOST, FenceReason, FenceRefusal
 from fleet.queue import redundancy
 from fleet.queue.connection import connect
 from fleet.services.base.context import Context

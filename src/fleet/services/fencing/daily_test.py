@@ -21,8 +21,8 @@ from fleet.ledger.nodes import fence_tests, fencings, maintenance_nodes
 from fleet.ledger.nodes.fence_tests import FenceTest
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import Power
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing import fence_levels
 from fleet.telemetry import get_logger, logged_errors
 

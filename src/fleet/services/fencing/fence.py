@@ -41,10 +41,10 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable
-from fleet.model.fence_conditions import ATTEMPTS_MAX, ClusterFacts, FenceReason, FenceRefusal, Outage
-from fleet.model.fence_devices import FenceDevice, Level
-from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
-from fleet.model.task import TaskKind
+from fleet.model.fencing.fence_conditions import ATTEMPTS_MAX, ClusterFacts, FenceReason, FenceRefusal, Outage
+from fleet.model.fencing.fence_devices import FenceDevice, Level
+from fleet.model.fencing.fencing import FenceAction, Fencing, FencingState, Power
+from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.fencing import fence_findings, fence_levels
 from fleet.services.fencing.fence_checks import NOT_DUE, FenceChecks

@@ -20,8 +20,8 @@ from contextlib import suppress
 from tempfile import TemporaryFile
 from typing import Final
 
-from fleet.model.fence_devices import FenceDevice, canonical
-from fleet.model.fencing import Power
+from fleet.model.fencing.fence_devices import FenceDevice, canonical
+from fleet.model.fencing.fencing import Power
 
 SECONDS_MAX: Final = 120
 WATCH_SECONDS: Final = 1.0

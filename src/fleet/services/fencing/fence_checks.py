@@ -1,4 +1,4 @@
-"""Gathers the facts for `model/fence_conditions.py`, and records why a missing node is not fenced."""
+"""Gathers the facts for `model/fencing/fence_conditions.py`, and records why a missing node is not fenced."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -7,12 +7,12 @@ from typing import Final
 from fleet.ledger.nodes import fence_tests, outages
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease
-from fleet.model import fence_conditions
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, NodeFindings, Outage
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.fencing import Power
-from fleet.model.power_readings import PowerReadings
+from fleet.model.fencing import fence_conditions
+from fleet.model.fencing.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, NodeFindings, Outage
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.fencing import Power
+from fleet.model.fencing.power_readings import PowerReadings
 from fleet.services.base.context import Context
 from fleet.services.fencing import daily_test, fence_findings
 from fleet.services.fencing.control_hosts import ControlHosts

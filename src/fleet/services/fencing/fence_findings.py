@@ -10,12 +10,12 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.model.errors import QueueUnavailable
-from fleet.model.fence_conditions import NodeFindings
+from fleet.model.fencing.fence_conditions import NodeFindings
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeState
-from fleet.model.operation import EvacuationMethod, MigrationStep
-from fleet.model.task import Move, MoveState, Task
-from fleet.model.task_params import VerdictDetails
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import EvacuationMethod, MigrationStep
+from fleet.model.tasks.task import Move, MoveState, Task
+from fleet.model.tasks.task_params import VerdictDetails
 from fleet.placement.moves.replicas import HELD_BY_SIBLINGS
 from fleet.services.audit.domain_differences import DifferenceKind
 from fleet.services.base.context import Context

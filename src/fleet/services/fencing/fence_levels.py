@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from fleet.model.fence_devices import FenceDevice, Level
-from fleet.model.fencing import Power
+from fleet.model.fencing.fence_devices import FenceDevice, Level
+from fleet.model.fencing.fencing import Power
 from fleet.services.fencing import fence_agent
 from fleet.services.fencing.fence_agent import AgentBroken, AgentFailed
 

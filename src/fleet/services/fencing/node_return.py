@@ -1,4 +1,4 @@
-"""Brings fenced nodes back, with `AUTO_RETURN`. `model/node_return.py` has the states.
+"""Brings fenced nodes back, with `AUTO_RETURN`. `model/fencing/node_return.py` has the states.
 
 | step                                                             | if the reconciler dies after it                  |
 |------------------------------------------------------------------|--------------------------------------------------|
@@ -21,13 +21,13 @@ from fleet.ledger.nodes import blocks, fencings, returns
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.task_state import tasks
-from fleet.model.blocks import BlockState
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.node import NodeState
-from fleet.model.node_return import NodeReturn, ReturnState
-from fleet.model.sample import storage_problem
-from fleet.model.task import MoveState, TaskKind
-from fleet.model.task_params import EvacuationTaskParams
+from fleet.model.fencing.blocks import BlockState
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.fencing.node_return import NodeReturn, ReturnState
+from fleet.model.nodes.node import NodeState
+from fleet.model.nodes.sample import storage_problem
+from fleet.model.tasks.task import MoveState, TaskKind
+from fleet.model.tasks.task_params import EvacuationTaskParams
 from fleet.services.base.context import Context
 from fleet.services.fencing import fence_levels
 from fleet.services.inventory import nodes

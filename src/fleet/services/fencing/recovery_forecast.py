@@ -9,10 +9,10 @@ from typing import Final
 from fleet.ledger.nodes import blocks, recovery_obstacles, returns
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
-from fleet.model import fence_conditions
-from fleet.model.fence_conditions import FenceRefusal
-from fleet.model.fence_devices import FenceDevice
-from fleet.model.hardware import is_device
+from fleet.model.fencing import fence_conditions
+from fleet.model.fencing.fence_conditions import FenceRefusal
+from fleet.model.fencing.fence_devices import FenceDevice
+from fleet.model.hardware.hardware import is_device
 from fleet.names import qualified
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode
 from fleet.placement.moves.margins import Margins

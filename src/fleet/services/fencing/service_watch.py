@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.model.errors import ApiUnavailable
-from fleet.model.recovery_pace import FAST
+from fleet.model.fencing.recovery_pace import FAST
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger, logged_errors
 

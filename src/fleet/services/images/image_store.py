@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from fleet.model.base.units import GIB
 from fleet.model.errors import Conflict
-from fleet.model.units import GIB
 from fleet.storage.files import files_in, fresh, rename_durably
 from fleet.storage.formats.image_file import BadImage
 

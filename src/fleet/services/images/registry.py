@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.ledger.records import images
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.arch import ARM64, effective_arch
+from fleet.model.base.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.access.caller import Caller, require_admin

@@ -12,9 +12,9 @@ from typing import Final
 from urllib.error import HTTPError
 
 from fleet.image_http import open_url
-from fleet.model.copy_deadline import GRACE_SECONDS, CopyDeadline
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile
+from fleet.model.operations.copy_deadline import GRACE_SECONDS, CopyDeadline
 from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, ImageStore, PartialFile
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger

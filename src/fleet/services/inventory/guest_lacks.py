@@ -6,10 +6,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import broken_hosts, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.broken_host import Lack
 from fleet.model.lifecycle import InstanceState
-from fleet.model.network_access import reported_network
-from fleet.model.node import Offer
+from fleet.model.networks.network_access import reported_network
+from fleet.model.nodes.node import Offer
+from fleet.model.tasks.broken_host import Lack
 
 
 def of_instances(db: Database, guests: Sequence[InstanceView]) -> dict[str, list[Lack]]:

@@ -14,19 +14,19 @@ from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model import custom_resources as resources
-from fleet.model import storage_pools
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.base.json_schemas import without_defaults
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.custom_resources import DeclaredChanges
-from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
+from fleet.model.domains.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
 from fleet.model.errors import InvalidRequest, NodeNotFound, NoSuch
-from fleet.model.figures import FIGURE_MAX
-from fleet.model.gpu_declaration import CardCount, GpuFields, InventoryBody
-from fleet.model.json_schemas import without_defaults
-from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
-from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
+from fleet.model.hardware.gpu_declaration import CardCount, GpuFields, InventoryBody
+from fleet.model.nodes.figures import FIGURE_MAX
+from fleet.model.nodes.node import BACKENDS, INSTANCES_MAX, Scheduling
+from fleet.model.nodes.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY, SampleIn
 from fleet.model.request import Arch, Name, Region, Text
-from fleet.model.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY, SampleIn
+from fleet.model.scheduling.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.spelling import suggestion
+from fleet.model.storage import storage_pools
 from fleet.services.access.caller import Caller
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_nodes

@@ -3,9 +3,10 @@
 from collections.abc import Hashable, Sequence
 
 from fleet.model import custom_resources
-from fleet.model.cpu_list import CPU_NUMBER_MAX
-from fleet.model.device_file import ADDRESS, KIND
-from fleet.model.hardware import (
+from fleet.model.capacity.resources import AMOUNT_MAX
+from fleet.model.hardware.cpu_list import CPU_NUMBER_MAX
+from fleet.model.hardware.device_file import ADDRESS, KIND
+from fleet.model.hardware.hardware import (
     CELLS_MAX,
     CORE_THREADS_MAX,
     GROUP_DEVICES_MAX,
@@ -18,7 +19,6 @@ from fleet.model.hardware import (
     HardwareOffer,
     PagePool,
 )
-from fleet.model.resources import AMOUNT_MAX
 
 
 def offer_problem(offer: HardwareOffer) -> str | None:

@@ -4,12 +4,12 @@ import ipaddress
 import re
 from typing import Any, Final
 
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.input_errors import shown
-from fleet.model.labels import LABEL_SYNTAX, is_label
-from fleet.model.pool_identity import DEVICES_PATTERN, IDENTITY_PATTERN
-from fleet.model.pool_setting import name_problem
-from fleet.model.resources import AMOUNT_MAX
-from fleet.model.storage_pools import METRIC, POOLS_MAX, PoolSample, pools_in
+from fleet.model.scheduling.labels import LABEL_SYNTAX, is_label
+from fleet.model.storage.pool_identity import DEVICES_PATTERN, IDENTITY_PATTERN
+from fleet.model.storage.pool_setting import name_problem
+from fleet.model.storage.storage_pools import METRIC, POOLS_MAX, PoolSample, pools_in
 
 CAUSE_CHARACTERS_MAX: Final = 1000
 ADDRESSES_MAX: Final = 64

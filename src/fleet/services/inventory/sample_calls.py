@@ -7,14 +7,15 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
 
-from fleet.model import recovery_pace, storage_pools
+from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.errors import DatabaseUnavailable
-from fleet.model.figures import FIGURE_MAX
-from fleet.model.gpu_report import UNITS_MAX
-from fleet.model.labels import is_label
-from fleet.model.network import NODE_NETWORKS_MAX
-from fleet.model.resources import AMOUNT_MAX
-from fleet.model.sample import HARDWARE_PROBLEMS, OFFLINE_NETWORKS, SampleIn
+from fleet.model.fencing import recovery_pace
+from fleet.model.hardware.gpu_report import UNITS_MAX
+from fleet.model.networks.network import NODE_NETWORKS_MAX
+from fleet.model.nodes.figures import FIGURE_MAX
+from fleet.model.nodes.sample import HARDWARE_PROBLEMS, OFFLINE_NETWORKS, SampleIn
+from fleet.model.scheduling.labels import is_label
+from fleet.model.storage import storage_pools
 from fleet.services.base.calls import NodeCallLane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
 from fleet.services.inventory.pool_limits import pools_problem

@@ -13,7 +13,7 @@ from fleet.ledger.nodes import pool_nodes
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.leftovers import Leftover, LeftoverId
+from fleet.model.storage.leftovers import Leftover, LeftoverId
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.images.image_store import ImageStore

@@ -8,7 +8,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import AsideReason
+from fleet.model.storage.leftovers import AsideReason
 from fleet.services.base.context import NodeAccess
 from fleet.services.leftovers.questions import Inquiry
 from fleet.services.operations.engine.submit import submit

@@ -17,13 +17,21 @@ from fleet.ledger.nodes import blocks, node_figures
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import Domain
+from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import ASIDE_ORIGINS, AsideReason, Leftover, LeftoverOrigin, PoolEntry, PoolPage, is_note
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
+from fleet.model.storage.disk_move import stale_suffix
+from fleet.model.storage.leftovers import (
+    ASIDE_ORIGINS,
+    AsideReason,
+    Leftover,
+    LeftoverOrigin,
+    PoolEntry,
+    PoolPage,
+    is_note,
+)
 from fleet.services.leftovers.questions import Inquiry
 from fleet.services.operations.moves import displaced_disks
 

@@ -10,10 +10,10 @@ from pydantic import BaseModel
 
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.model.disks import Disk
-from fleet.model.domain import Domain
+from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict, WorkerUnavailable
-from fleet.model.leftovers import ENTRY_NAME, UNMEASURED, Leftover, PoolEntry, PoolPage
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
+from fleet.model.storage.leftovers import ENTRY_NAME, UNMEASURED, Leftover, PoolEntry, PoolPage
 from fleet.queue.questions import MALFORMED
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node.node_queries import Answer, ask_domains, ask_node

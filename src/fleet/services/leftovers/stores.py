@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import Leftover, LeftoverId, LeftoverOrigin
+from fleet.model.storage.leftovers import Leftover, LeftoverId, LeftoverOrigin
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.removal import needed_by_unknown
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors

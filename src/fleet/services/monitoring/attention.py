@@ -17,10 +17,10 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
-from fleet.model.condition import CASES_MAX
+from fleet.model.conditions.condition import CASES_MAX
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import RestoreParams
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import RestoreParams
 from fleet.services.disk_snapshots import remedies
 from fleet.services.monitoring import (
     exceeded_limits,

@@ -10,9 +10,9 @@ from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.condition import CASES_MAX
-from fleet.model.quota import Quota
-from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.capacity.quota import Quota
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
+from fleet.model.conditions.condition import CASES_MAX
 
 Kind = Literal["quota", "claim"]
 

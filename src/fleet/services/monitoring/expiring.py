@@ -9,7 +9,7 @@ from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.condition import CASES_MAX
+from fleet.model.conditions.condition import CASES_MAX
 from fleet.services.monitoring import overview
 
 NOTICE_SECONDS: Final = 30 * 86_400

@@ -11,7 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.condition import CASES_MAX
+from fleet.model.conditions.condition import CASES_MAX
 
 OF_NAMESPACE_MIN: Final = 3
 RENEW_SECONDS_MIN: Final = 5.0

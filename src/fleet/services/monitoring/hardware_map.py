@@ -9,9 +9,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.hardware import Assignment, is_device
-from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
-from fleet.model.supply import Supply, resource_of
+from fleet.model.capacity.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
+from fleet.model.capacity.supply import Supply, resource_of
+from fleet.model.hardware.hardware import Assignment, is_device
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,10 +14,10 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
-from fleet.model.figures import whole_or_none
 from fleet.model.lifecycle import InstanceState
-from fleet.model.load import NODE_FRACTIONS, GuestLoad, NodeUse, reported_figures
-from fleet.model.node import NodeState
+from fleet.model.nodes.figures import whole_or_none
+from fleet.model.nodes.load import NODE_FRACTIONS, GuestLoad, NodeUse, reported_figures
+from fleet.model.nodes.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
 from fleet.services.base.context import Context
 from fleet.services.operations.node.node_queries import ask_node

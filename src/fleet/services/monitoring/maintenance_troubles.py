@@ -8,8 +8,8 @@ from fleet.ledger.checks import maintenance_progress
 from fleet.ledger.checks.troubles import FAILURE_SECONDS
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes, node_registry
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
-from fleet.model.task import Task, TaskState
+from fleet.model.tasks.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
+from fleet.model.tasks.task import Task, TaskState
 from fleet.services.tasks.steps import listed
 
 STALL_SECONDS: Final = 1800  # more than patch.yml allows for a reboot

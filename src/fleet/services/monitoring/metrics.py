@@ -21,9 +21,9 @@ from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import cluster_config, conditions
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules, snapshot_usage
 from fleet.ledger.records.task_state import tasks
-from fleet.model.condition import TRAITS, Condition
-from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
-from fleet.model.task import TaskKind, TaskState
+from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, DIMENSIONS
+from fleet.model.conditions.condition import TRAITS, Condition
+from fleet.model.tasks.task import TaskKind, TaskState
 from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
 from fleet.services.monitoring import guest_troubles, maintenance_troubles, node_metrics, rule_check
 from fleet.services.monitoring.guest_metrics import GuestGauges

@@ -10,13 +10,14 @@ from prometheus_client.utils import floatToGoString
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fencings, gauge_columns, maintenance_nodes, node_figures, recovery_obstacles
 from fleet.ledger.nodes.gauge_columns import Columns, SampleCache, where
-from fleet.model import capacity, pressure
-from fleet.model.figures import SHORTFALL_METRICS, known_figures, memory_shortfall_of, whole_or_none
-from fleet.model.load import NodeLoad
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS
-from fleet.model.storage_pools import pool_of
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import DIMENSIONS
+from fleet.model.nodes import pressure
+from fleet.model.nodes.figures import SHORTFALL_METRICS, known_figures, memory_shortfall_of, whole_or_none
+from fleet.model.nodes.load import NodeLoad
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.nodes.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS
+from fleet.model.storage.storage_pools import pool_of
 from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]

@@ -11,7 +11,7 @@ from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.nodes.surveys import NodeInQuestion
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.condition import CASES_MAX
+from fleet.model.conditions.condition import CASES_MAX
 from fleet.services.monitoring import overview
 
 

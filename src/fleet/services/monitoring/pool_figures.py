@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from fleet.model.storage_pools import PoolSample, pool_of, pools_in, storage_of
-from fleet.model.supply import Supply
+from fleet.model.capacity.supply import Supply
+from fleet.model.storage.storage_pools import PoolSample, pool_of, pools_in, storage_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,12 +13,12 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.task_state import displaced_guests
-from fleet.model.affinity import TagMatch
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.maintenance import IN_WAVE
-from fleet.model.neighbour_rules import NeighbourRules
-from fleet.model.rules import rules_form
-from fleet.model.siblings import APART
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.scheduling.affinity import TagMatch
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
+from fleet.model.scheduling.rules import rules_form
+from fleet.model.scheduling.siblings import APART
+from fleet.model.tasks.maintenance import IN_WAVE
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood

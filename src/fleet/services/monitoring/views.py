@@ -16,16 +16,16 @@ from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_figures, supply_sums
 from fleet.ledger.nodes.node_figures import SampledNode
-from fleet.model import capacity
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.base.timestamps import iso
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import LOCKED_MEMORY
+from fleet.model.capacity.supply import Supply, sums_of
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.custom_resources import is_custom
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
-from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.resources import LOCKED_MEMORY
-from fleet.model.sample import storage_problem
-from fleet.model.supply import Supply, sums_of
-from fleet.model.timestamps import iso
+from fleet.model.nodes.figures import measured_of, real_or_none, schedulable_of, whole_or_none
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.nodes.sample import storage_problem
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.services.monitoring import hardware_map, pool_figures, verification
 from fleet.telemetry import get_logger

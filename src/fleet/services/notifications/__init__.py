@@ -1,1 +1,1 @@
-"""Telling the operator of conditions and evacuations. `model/notification.py` has the rules."""
+"""Telling the operator of conditions and evacuations. `model/conditions/notification.py` has the rules."""

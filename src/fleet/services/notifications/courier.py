@@ -21,7 +21,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases, outbox
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.control_plane.outbox import Head
-from fleet.model.notification import GIVE_UP_SECONDS, RETRY_SECONDS_MAX, Message, NotifyTarget, retry_seconds
+from fleet.model.conditions.notification import GIVE_UP_SECONDS, RETRY_SECONDS_MAX, Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
 from fleet.services.notifications.target_threads import TargetThreads
 from fleet.telemetry import get_logger, logged_errors

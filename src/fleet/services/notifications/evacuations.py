@@ -10,12 +10,12 @@ from fleet.ledger.nodes import fencings, outages, returns
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.task_state import tasks
-from fleet.model.fence_conditions import Outage
-from fleet.model.fencing import Fencing, FencingState
-from fleet.model.node import Scheduling
-from fleet.model.node_return import NodeReturn
-from fleet.model.notification import Evacuation
-from fleet.model.task import Task
+from fleet.model.conditions.notification import Evacuation
+from fleet.model.fencing.fence_conditions import Outage
+from fleet.model.fencing.fencing import Fencing, FencingState
+from fleet.model.fencing.node_return import NodeReturn
+from fleet.model.nodes.node import Scheduling
+from fleet.model.tasks.task import Task
 from fleet.services.conditions.of_recovery import REFUSALS
 
 HOLD_SECONDS_MAX: Final = 600  # an evacuation can wait for hours

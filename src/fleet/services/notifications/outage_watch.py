@@ -19,9 +19,9 @@ from typing import Final
 
 from pydantic import BaseModel
 
-from fleet.model import notification
-from fleet.model.condition import Condition, Severity
-from fleet.model.notification import Message, NotifyTarget, retry_seconds
+from fleet.model.conditions import notification
+from fleet.model.conditions.condition import Condition, Severity
+from fleet.model.conditions.notification import Message, NotifyTarget, retry_seconds
 from fleet.services.notifications import sending, wording
 from fleet.services.notifications.target_threads import TargetThreads
 from fleet.telemetry import get_logger

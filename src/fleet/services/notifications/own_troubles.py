@@ -9,9 +9,9 @@ from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import outbox
 from fleet.ledger.records.control_plane.outbox import Undelivered
-from fleet.model.condition import Condition, ConditionKind, Severity
-from fleet.model.notification import NotifyTarget
-from fleet.model.notify_lines import LineProblem
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.notification import NotifyTarget
+from fleet.model.conditions.notify_lines import LineProblem
 from fleet.services.conditions.probes import Probe
 from fleet.services.notifications import sending
 from fleet.telemetry import get_logger

@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from fleet.config.notify_file import NotifyFile
-from fleet.model.notification import Message, NotifyTarget
-from fleet.model.notify_lines import LineProblem
+from fleet.model.conditions.notification import Message, NotifyTarget
+from fleet.model.conditions.notify_lines import LineProblem
 
 SECONDS_MAX: Final = 45
 CHILD: Final = "fleet.services.notifications.apprise_child"

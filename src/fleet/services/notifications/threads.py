@@ -10,7 +10,7 @@ from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import reconcilers
 from fleet.ledger.records.control_plane.leases import LeaderLease
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.base.context import Context
 from fleet.services.base.daemon import DaemonContext
 from fleet.services.conditions import catalogue, of_servers

@@ -15,9 +15,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions, leases, outbox
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
-from fleet.model import notification
-from fleet.model.condition import Findings
-from fleet.model.notification import Digest, NotifyTarget
+from fleet.model.conditions import notification
+from fleet.model.conditions.condition import Findings
+from fleet.model.conditions.notification import Digest, NotifyTarget
 from fleet.services.conditions import of_attention, planned
 from fleet.services.conditions.probes import Prober
 from fleet.services.monitoring import attention

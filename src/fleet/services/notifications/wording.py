@@ -6,15 +6,23 @@ from dataclasses import replace
 from textwrap import shorten
 from typing import Final, NamedTuple
 
-from fleet.model.condition import MORE, Condition, ConditionKind, Severity, as_sentence, most_urgent_first, one_line
-from fleet.model.fencing import FenceAction, Power
-from fleet.model.node import NodeState
-from fleet.model.node_return import ReturnState
-from fleet.model.notification import Digest, Message, NotifyTarget
-from fleet.model.operation import EvacuationMethod
-from fleet.model.task import Move, MoveState, TaskState
-from fleet.model.task_params import VerdictDetails
-from fleet.model.timestamps import format_duration, format_minute
+from fleet.model.base.timestamps import format_duration, format_minute
+from fleet.model.conditions.condition import (
+    MORE,
+    Condition,
+    ConditionKind,
+    Severity,
+    as_sentence,
+    most_urgent_first,
+    one_line,
+)
+from fleet.model.conditions.notification import Digest, Message, NotifyTarget
+from fleet.model.fencing.fencing import FenceAction, Power
+from fleet.model.fencing.node_return import ReturnState
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import EvacuationMethod
+from fleet.model.tasks.task import Move, MoveState, TaskState
+from fleet.model.tasks.task_params import VerdictDetails
 from fleet.names import qualified
 from fleet.placement.explain.explanation import counted
 from fleet.services.notifications.evacuations import Result

@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshotState
+from fleet.model.base.short_ids import abbreviates
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.short_ids import abbreviates
+from fleet.model.snapshots.disk_snapshot import DiskSnapshotState
 from fleet.services.disk_snapshots import rebuild, verification
 from fleet.services.disk_snapshots.store import HIDDEN_MARK, DiskSnapshotStore
 from fleet.services.offsite import index, sets

@@ -6,8 +6,8 @@ from typing import Final, Literal
 
 from pydantic import BaseModel, ValidationError
 
-from fleet.model.disk_snapshot import DiskSnapshot, sums_part
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, sums_part
 from fleet.services.disk_snapshots.store import MANIFEST
 from fleet.services.offsite.restic import Restic
 from fleet.services.offsite.sets import OffsiteSet

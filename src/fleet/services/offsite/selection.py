@@ -7,8 +7,8 @@ from fleet.config import Settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.names import qualified
 from fleet.services.disk_snapshots import chains
 from fleet.services.disk_snapshots.sharing import unless_hanging

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from fleet.model.base.units import MIB
 from fleet.model.errors import Conflict
-from fleet.model.units import MIB
 from fleet.services.disk_snapshots.store import HIDDEN_MARK
 from fleet.services.offsite.index import Files, paths_of
 from fleet.services.offsite.restic import Restic

@@ -25,10 +25,10 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
-from fleet.model.disk_change import DISK_KINDS
-from fleet.model.features import Feature
 from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind
-from fleet.model.operation import OperationView
+from fleet.model.nodes.features import Feature
+from fleet.model.operations.operation import OperationView
+from fleet.model.storage.disk_change import DISK_KINDS
 from fleet.services.operations.engine import undo
 from fleet.services.operations.obstacles import Accepts, Obstacle
 

@@ -13,13 +13,13 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import maintenance_guests
-from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.errors import Busy, Conflict, FleetError, InstanceProtected, InvalidRequest, NeedsStop
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.node import Scheduling
-from fleet.model.operation import OperationView
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import OperationView
+from fleet.model.storage.disk_change import CHANGE_KINDS, DiskChange
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.names import qualified
 from fleet.services.base.features import feature_refusal
 from fleet.services.operations.moves import hardware_moves

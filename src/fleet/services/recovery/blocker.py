@@ -1,4 +1,4 @@
-"""The leading reconciler makes the storage's blocklist follow the ledger's blocks (`model/blocks.py`).
+"""The leading reconciler makes the storage's blocklist follow the ledger's blocks (`model/fencing/blocks.py`).
 
 It has its own thread, because each call may hang until its deadline. The storage knows no lease number, so a call of
 a deposed leader, or a call that has timed out, can take effect late:
@@ -21,8 +21,8 @@ from fleet.ledger.nodes import blocks, broken_hosts, outages
 from fleet.ledger.records.control_plane import leases, reconcilers
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
-from fleet.model.blocks import Block, BlockState
-from fleet.model.task import TaskKind
+from fleet.model.fencing.blocks import Block, BlockState
+from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.recovery import unblocking
 from fleet.storage.blocklist import Blocklist, Entry, Listing

@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import blocks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.task import Task
+from fleet.model.tasks.task import Task
 
 OUTSIDE_CEPH: Final = "Ceph's blocklist does not cover all its disks"
 

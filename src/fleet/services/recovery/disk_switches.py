@@ -29,14 +29,14 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.data_disks import as_stored
-from fleet.model.disk_move import DiskMove, MovePhase, SwitchSigns
-from fleet.model.domain import ComparedNode
+from fleet.model.domains.domain import ComparedNode
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
+from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeAbilities, NodeState
-from fleet.model.operation import STALE_MEMORY, OperationView
-from fleet.model.operation_params import PowerParams
-from fleet.model.stored_request import StoredRequest
+from fleet.model.nodes.node import NodeAbilities, NodeState
+from fleet.model.operations.operation import STALE_MEMORY, OperationView
+from fleet.model.operations.operation_params import PowerParams
+from fleet.model.storage.disk_move import DiskMove, MovePhase, SwitchSigns
 from fleet.placement.moves.receivers import reachable_pools
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.submit import submit

@@ -14,9 +14,9 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.node import NodeAbilities, NodeState, Scheduling
+from fleet.model.nodes.node import NodeAbilities, NodeState, Scheduling
 from fleet.model.request import PlacementRequest
-from fleet.model.storage_pools import pools_in
+from fleet.model.storage.storage_pools import pools_in
 from fleet.services.base.context import Context
 
 

@@ -18,12 +18,12 @@ from fleet.ledger.nodes import blocks, broken_hosts, drains
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.broken_host import Lack
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState
-from fleet.model.operation import OperationView
-from fleet.model.task import Task
-from fleet.model.task_params import EvacuationTaskParams
+from fleet.model.operations.operation import OperationView
+from fleet.model.tasks.broken_host import Lack
+from fleet.model.tasks.task import Task
+from fleet.model.tasks.task_params import EvacuationTaskParams
 from fleet.services.base.calls import Id, NodeCallLane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.evacuate import is_started_again

@@ -8,13 +8,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation
-from fleet.model.disk_actions import DiskAction
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     CREATING_STEP,
     STALE_MEMORY,
     OperationView,
 )
+from fleet.model.storage.disk_actions import DiskAction
 from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.changes import resize
 from fleet.services.operations.kinds import KINDS

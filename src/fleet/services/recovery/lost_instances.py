@@ -18,9 +18,9 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import Handover
 from fleet.ledger.records.queue import migration
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.power_events import FAILED_BEFORE_LOSS
-from fleet.model.task import Task
-from fleet.model.task_params import EvacuationDetails
+from fleet.model.power.power_events import FAILED_BEFORE_LOSS
+from fleet.model.tasks.task import Task
+from fleet.model.tasks.task_params import EvacuationDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import orphaned_disks
 from fleet.services.operations.engine.held_operation import voiding

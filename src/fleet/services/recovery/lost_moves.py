@@ -29,9 +29,9 @@ from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.ledger.records.queue.migration import Reservation
 from fleet.ledger.records.task_state import tasks
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeState
-from fleet.model.operation import AFTER_RESTART, CREATING_STEP, FORCED, MigrationStep, OperationView
-from fleet.model.task import TaskKind
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import AFTER_RESTART, CREATING_STEP, FORCED, MigrationStep, OperationView
+from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine.undo import Leftovers, abort_move, leftovers_of

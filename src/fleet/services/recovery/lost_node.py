@@ -16,9 +16,9 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import Scheduling
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import CleanParams
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes

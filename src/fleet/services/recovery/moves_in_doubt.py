@@ -31,12 +31,12 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, NewParams
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import CREATING_STEP, OperationView
-from fleet.model.operation_params import CleanParams
+from fleet.model.operations.operation import CREATING_STEP, OperationView
+from fleet.model.operations.operation_params import CleanParams
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.inventory.offer_limits import assignment_problem
 from fleet.services.operations.deletion import clean

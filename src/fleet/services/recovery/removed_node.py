@@ -15,9 +15,9 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, Handover
 from fleet.model.lifecycle import InstanceState
-from fleet.model.node import NodeState
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import CleanParams
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes

@@ -12,13 +12,13 @@ from fleet.ledger.records.operations import Handover, NewOperation
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import evacuation
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     AFTER_RESTART,
     CREATING_STEP,
     STALE_MEMORY,
 )
-from fleet.model.operation_params import PowerParams
-from fleet.model.task import TaskKind
+from fleet.model.operations.operation_params import PowerParams
+from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine.submit import submit

@@ -21,9 +21,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, blocks
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration
-from fleet.model.blocks import Block, BlockState
+from fleet.model.fencing.blocks import Block, BlockState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.services.base.calls import NodeCallLane
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
 from fleet.services.operations.node.domain_search import search

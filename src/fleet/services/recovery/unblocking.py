@@ -10,10 +10,10 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.blocks import Block, BlockState
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable, WorkerUnavailable
+from fleet.model.fencing.blocks import Block, BlockState
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import AFTER_RESTART
+from fleet.model.operations.operation import AFTER_RESTART
 from fleet.services.base.calls import Id, NodeCallLane, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.submit import submit

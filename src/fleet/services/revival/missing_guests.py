@@ -8,10 +8,10 @@ from fleet.ledger.checks import neglected, observed_domains
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import ROOT
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.domains.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.lifecycle import POWERED
-from fleet.model.node import WITHOUT_DRIVER, NodeState
+from fleet.model.nodes.node import WITHOUT_DRIVER, NodeState
 from fleet.services.audit import found_disks
 from fleet.services.base.context import Context
 from fleet.services.operations.node.domain_search import PARALLEL_NODES

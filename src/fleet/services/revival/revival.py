@@ -20,15 +20,15 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
-from fleet.model.disk_actions import DiskAction
-from fleet.model.disk_snapshot import DiskSnapshot
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Busy, Conflict, DatabaseUnavailable, FleetError, WorkerUnavailable
-from fleet.model.identity import first_uuid
+from fleet.model.instances.identity import first_uuid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.node import NodeState
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import RevivalParams
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import RevivalParams
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage.disk_actions import DiskAction
 from fleet.names import qualified
 from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp

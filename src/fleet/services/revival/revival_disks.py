@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import disk_actions
-from fleet.model.disk_actions import DiskAction, DiskActions
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT, Disk
 from fleet.model.errors import Conflict, InstanceProtected
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskAction, DiskActions
 from fleet.model.virtual_hardware import has_blank_disk
 from fleet.names import qualified
 from fleet.services.operations.snapshots.restore_choice import in_words

@@ -17,8 +17,8 @@ from fleet.ledger.capacity import disk_moves
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disk_move import DiskMove
 from fleet.model.errors import Busy, Conflict
+from fleet.model.storage.disk_move import DiskMove
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.submit import CONTENDED, submit

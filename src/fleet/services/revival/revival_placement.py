@@ -22,14 +22,14 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
-from fleet.model import present_virtual_hardware
-from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.domains import present_virtual_hardware
 from fleet.model.errors import Busy, Conflict
-from fleet.model.features import Feature
 from fleet.model.lifecycle import OperationKind
+from fleet.model.nodes.features import Feature
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.storage_pools import pools_in
+from fleet.model.storage.disk_actions import DiskAction
+from fleet.model.storage.storage_pools import pools_in
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import feature_refusal

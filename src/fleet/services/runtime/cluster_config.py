@@ -9,11 +9,12 @@ from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.cluster_config import ConfigEntry
 from fleet.ledger.records.instance_queries import instance_names
-from fleet.model import machine_types, storage_pools
-from fleet.model.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
+from fleet.model.base.timestamps import iso
+from fleet.model.config.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.domains import machine_types
 from fleet.model.input_errors import invalid
-from fleet.model.timestamps import iso
+from fleet.model.storage import storage_pools
 from fleet.names import qualified
 from fleet.placement.stage import strategy_named
 

@@ -17,7 +17,7 @@ _log = get_logger(__name__)
 
 class Meter(Protocol):
     def read(self, further_paths: Sequence[str], /) -> Mapping[str, int | str | bool]:
-        """Return the metrics of `model/host_health.py`."""
+        """Return the metrics of `model/nodes/host_health.py`."""
 
 
 def run(db: Database, host: str, meter: Meter, stop: threading.Event) -> None:

@@ -20,9 +20,9 @@ from fleet.ledger.records.control_plane import leases, pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.control_plane.reconcilers import LEASE_NAME
 from fleet.ledger.records.instance_queries import watches
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
-from fleet.model.recovery_pace import FAST, NORMAL
+from fleet.model.fencing.recovery_pace import FAST, NORMAL
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once

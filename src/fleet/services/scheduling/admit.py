@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import events
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, NetworksChanged
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import DecisionView

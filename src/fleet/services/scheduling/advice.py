@@ -8,7 +8,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.hardware import exclusive_of, locked_mb_of, options_of
+from fleet.model.hardware.hardware import exclusive_of, locked_mb_of, options_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal

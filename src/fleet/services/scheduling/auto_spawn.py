@@ -11,10 +11,10 @@ from typing import Final
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
-from fleet.model.admission import NAMESPACE_STAGES
-from fleet.model.node import NodeState
+from fleet.model.capacity.admission import NAMESPACE_STAGES
+from fleet.model.instances.request_traits import Role
+from fleet.model.nodes.node import NodeState
 from fleet.model.request import PlacementRequest, fields_with, parse_stored_request
-from fleet.model.request_traits import Role
 from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.node_pools import SpawnPool, full_pool, is_too_small, lacks_only_reserve

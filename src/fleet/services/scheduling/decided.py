@@ -8,12 +8,12 @@ from typing import Any
 
 from fleet.ledger.plan import AddCharge, Arrival, Guards
 from fleet.ledger.records.history.decisions import DecisionRow
-from fleet.model import capacity
-from fleet.model.decision import Decision
+from fleet.model.capacity import capacity
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 from fleet.placement.choice import Choice, choose
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
 from fleet.placement.formats.record import encode_decision, encode_mix

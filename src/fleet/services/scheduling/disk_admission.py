@@ -8,13 +8,13 @@ from fleet.ledger.capacity import disk_charges
 from fleet.ledger.nodes import abilities
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import closed_pools
-from fleet.model.admission import PAYER_STAGES, Stage
+from fleet.model.capacity.admission import PAYER_STAGES, Stage
+from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
-from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
-from fleet.model.resources import Amounts
+from fleet.model.storage import closed_pools
+from fleet.model.storage.disk_identity import DiskIds
 from fleet.placement import stocks
 from fleet.placement.explain.edits import updated
 from fleet.placement.explain.explanation import of_own_node, reasons_of_one_node

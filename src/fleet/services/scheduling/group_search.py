@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from fleet.model.cluster_network import RangeRoom
-from fleet.model.decision import Decision
-from fleet.model.instance_group import shortfall_text
-from fleet.model.payer import Denial
+from fleet.model.capacity.payer import Denial
+from fleet.model.instances.instance_group import shortfall_text
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.groups.planner import LATE, Group, GroupPlan, Member, Obstacle, plan_group
 from fleet.placement.groups.remedies import remedies
 from fleet.services.base.context import Context

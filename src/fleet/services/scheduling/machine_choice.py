@@ -1,9 +1,9 @@
 """The machine type of a new domain, and of a stopped guest that moves (ADR 52)."""
 
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import machine_types
+from fleet.model.domains import machine_types
 from fleet.model.guest_devices import GuestOs
-from fleet.model.node import Offer
+from fleet.model.nodes.node import Offer
 from fleet.services.base.context import Context
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from fleet.model.input_errors import shown
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
-from fleet.model.similar_tags import labels_named, similar_tag_warnings, tags_named
+from fleet.model.scheduling.similar_tags import labels_named, similar_tag_warnings, tags_named
 from fleet.model.spelling import did_you_mean
 from fleet.names import SYSTEM
 from fleet.placement.fleet_columns import NodeIndex

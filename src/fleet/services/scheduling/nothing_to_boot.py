@@ -4,8 +4,8 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
+from fleet.model.nodes.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.trial_node import NO_REAL_GUEST, is_simulated_in_trial
 from fleet.placement.fleet_columns import NodeAttributes
 
 EVENT: Final = "instance has nothing to boot"

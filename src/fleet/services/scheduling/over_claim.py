@@ -7,9 +7,9 @@ from fleet.ledger.capacity.payer import OVER_CLAIM
 from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
+from fleet.model.capacity.payer import Bill
+from fleet.model.capacity.resources import DimensionFigure, amount_text
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.payer import Bill
-from fleet.model.resources import DimensionFigure, amount_text
 from fleet.services.base.context import Context
 
 _OPENING = "with this request, the namespace is above its claim"

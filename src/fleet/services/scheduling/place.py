@@ -21,10 +21,10 @@ from typing import Any, Self
 from fleet.ledger.plan import Outdated
 from fleet.ledger.records import events
 from fleet.ledger.records.history import decisions
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced
-from fleet.model.decision import Decision
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced
 from fleet.model.errors import DatabaseUnavailable, NetworksChanged, RangeFull
-from fleet.model.neighbour_rules import warnings_of
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.neighbour_rules import warnings_of
 from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.query import on_other_networks

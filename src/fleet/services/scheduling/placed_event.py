@@ -7,8 +7,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.walk_events import WAIVED, ending_message, is_waived, waiver_payload

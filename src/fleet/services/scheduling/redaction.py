@@ -15,13 +15,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from fleet.model import storage_pools
-from fleet.model.admission import PAYER_STAGES, Stage
+from fleet.model.capacity.admission import PAYER_STAGES, Stage
+from fleet.model.capacity.resources import CORES, HUGE_PAGES, noun_of
 from fleet.model.disks import disks_of_request
-from fleet.model.instance_group import shortfall_text
+from fleet.model.instances.instance_group import shortfall_text
+from fleet.model.instances.request_traits import Tenant
 from fleet.model.request import fields_with
-from fleet.model.request_traits import Tenant
-from fleet.model.resources import CORES, HUGE_PAGES, noun_of
+from fleet.model.storage import storage_pools
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import of_own_node, refusal_counts
 from fleet.placement.explain.ruled_out import ruled_out

@@ -16,16 +16,18 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import cpu_features
-from fleet.model.admission import Charge
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
+from fleet.model.capacity.admission import Charge
+from fleet.model.capacity.resources import AMOUNT_MAX, Amounts
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.domains import cpu_features
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
-from fleet.model.features import DEVICE_FEATURES, Feature
-from fleet.model.hardware import Assignment, locked_mb_of
+from fleet.model.hardware.hardware import Assignment, locked_mb_of
+from fleet.model.instances.stored_request import without_fields
 from fleet.model.lifecycle import POWERED, InstanceState
-from fleet.model.network_access import reported_network
+from fleet.model.networks.network_access import reported_network
+from fleet.model.nodes.features import DEVICE_FEATURES, Feature
 from fleet.model.request import (
     CPUS_MAX,
     NOT_FOR_PLACEMENT,
@@ -35,8 +37,6 @@ from fleet.model.request import (
     image_needs,
     parse_placement_request,
 )
-from fleet.model.resources import AMOUNT_MAX, Amounts
-from fleet.model.stored_request import without_fields
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context

@@ -17,8 +17,8 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from fleet.ledger.plan import AddCharge
+from fleet.model.instances.request_traits import Ranking
 from fleet.model.request import PlacementRequest, fields_with
-from fleet.model.request_traits import Ranking
 from fleet.placement.choice import choose, takeable
 from fleet.placement.pipeline import decide_on
 from fleet.services.base.context import Context

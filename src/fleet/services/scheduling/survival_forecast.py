@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from fleet.model.decision import Decision
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.explain.rehearsal import Survival
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode

@@ -22,9 +22,9 @@ from fleet.ledger.plan import Plan, Postponed, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.decision import Decision
+from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
+from fleet.model.scheduling.decision import Decision
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.guests_by_node import Guest

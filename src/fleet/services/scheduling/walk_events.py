@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
-from fleet.model.resources import DimensionFigure, amount_text
-from fleet.model.storage_pools import pool_of
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
+from fleet.model.capacity.resources import DimensionFigure, amount_text
+from fleet.model.scheduling.walk_outcome import WalkOutcome
+from fleet.model.storage.storage_pools import pool_of
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.explain.explanation import counted
 from fleet.placement.walk import Walk

@@ -1,6 +1,7 @@
 """`AUTO_LEAVE_BROKEN_HOST`: starts the tasks that take guests off a live node without their storage or network.
 
-`model/broken_host.py` says when the time counts. It is counted in the leader's memory, so a new leader waits anew.
+`model/tasks/broken_host.py` says when the time counts. It is counted in the leader's memory, so a new leader waits
+anew.
 A task gets only the guests that have a destination now. The reasons of the others are stored for their condition.
 """
 
@@ -16,10 +17,10 @@ from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import tasks
-from fleet.model import broken_host
-from fleet.model.broken_host import Lack, ReportingNode, Tally
 from fleet.model.lifecycle import InstanceState
-from fleet.model.task import DEADLINE_SECONDS, Move, MoveState, Task, TaskKind
+from fleet.model.tasks import broken_host
+from fleet.model.tasks.broken_host import Lack, ReportingNode, Tally
+from fleet.model.tasks.task import DEADLINE_SECONDS, Move, MoveState, Task, TaskKind
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.inventory.guest_lacks import lacks_among

@@ -23,7 +23,7 @@ from fleet.ledger.nodes import drains
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.model.task import UNSTARTED, Move, MoveState, Task
+from fleet.model.tasks.task import UNSTARTED, Move, MoveState, Task
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import neighbour_bytes
 from fleet.placement.instances import InstanceIndex

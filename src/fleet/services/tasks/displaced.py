@@ -16,7 +16,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import displaced_guests, rebalancing
 from fleet.ledger.records.task_state.displaced_guests import Note
 from fleet.model.lifecycle import InstanceState
-from fleet.model.siblings import Group, SiblingIndex
+from fleet.model.scheduling.siblings import Group, SiblingIndex
 from fleet.services.tasks.steps import INSTANCES_PER_READ
 
 GroupByNode = Mapping[str, Sequence[str]]  # the sorted uuids of a `Group` on each node

@@ -18,10 +18,10 @@ from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Busy, Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeState, Scheduling
+from fleet.model.nodes.node import NodeState, Scheduling
 from fleet.model.request import Reason
-from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import DrainDetails, DrainParams, WaveMoveDetails
+from fleet.model.tasks.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import DrainDetails, DrainParams, WaveMoveDetails
 from fleet.placement.moves.companions import left_behind
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context

@@ -2,7 +2,7 @@
 
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.task import Task
+from fleet.model.tasks.task import Task
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.forecast import Forecast

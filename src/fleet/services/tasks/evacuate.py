@@ -16,20 +16,20 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
-from fleet.model import disk_actions
+from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
-from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import EvacuationMethod
-from fleet.model.operation_params import DeadlineParams, EvacuationParams
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.operations.operation import EvacuationMethod
+from fleet.model.operations.operation_params import DeadlineParams, EvacuationParams
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import Amounts
-from fleet.model.task import PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskAction
+from fleet.model.tasks.task import PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.placement.moves.loss import Loss
 from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp

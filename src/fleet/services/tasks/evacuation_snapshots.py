@@ -9,9 +9,9 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
-from fleet.model.operation import EvacuationMethod
-from fleet.model.task import Move, MoveState, Task
-from fleet.model.task_params import EvacuationDetails, VerdictDetails
+from fleet.model.operations.operation import EvacuationMethod
+from fleet.model.tasks.task import Move, MoveState, Task
+from fleet.model.tasks.task_params import EvacuationDetails, VerdictDetails
 from fleet.names import qualified
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context

@@ -10,19 +10,19 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import images, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model import disk_actions
-from fleet.model.disk_actions import DiskAction, DiskActions
-from fleet.model.disk_move import DiskMove
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.base.timestamps import format_duration
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeAbilities
-from fleet.model.operation import EvacuationMethod, MigrationStep
-from fleet.model.operation_params import CleanParams
-from fleet.model.task import Task
-from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
-from fleet.model.timestamps import format_duration
+from fleet.model.nodes.node import NodeAbilities
+from fleet.model.operations.operation import EvacuationMethod, MigrationStep
+from fleet.model.operations.operation_params import CleanParams
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskAction, DiskActions
+from fleet.model.storage.disk_move import DiskMove
+from fleet.model.tasks.task import Task
+from fleet.model.tasks.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.model.virtual_hardware import has_blank_disk
 from fleet.placement.moves.receivers import surviving_pools
 from fleet.services.base.context import Context

@@ -7,9 +7,9 @@ from typing import Final
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import unrequested_stop
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.node.node_queries import domains_if_answering

@@ -12,10 +12,10 @@ from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState
-from fleet.model.node import NodeState
-from fleet.model.sample import offline_networks
-from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import DrainDetails, RebalanceDetails, RebalanceParams, WaveMoveDetails
+from fleet.model.nodes.node import NodeState
+from fleet.model.nodes.sample import offline_networks
+from fleet.model.tasks.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import DrainDetails, RebalanceDetails, RebalanceParams, WaveMoveDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.tasks import companion_moves, drain, steps

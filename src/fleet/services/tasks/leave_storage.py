@@ -25,13 +25,13 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
-from fleet.model.broken_host import Lack, lacks_of
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeState
-from fleet.model.operation import EvacuationMethod
-from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import EvacuationMethod
+from fleet.model.tasks.broken_host import Lack, lacks_of
+from fleet.model.tasks.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import EvacuationDetails, EvacuationTaskParams, VerdictDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.recovery import blocker, ceph_level, live_node, lost_instances

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.hardware import Assignment
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.spelling import nearest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations

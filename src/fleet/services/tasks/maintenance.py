@@ -18,8 +18,9 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.input_errors import invalid
-from fleet.model.labels import selector_text
-from fleet.model.maintenance import (
+from fleet.model.nodes.node import WITHOUT_DRIVER
+from fleet.model.scheduling.labels import selector_text
+from fleet.model.tasks.maintenance import (
     IN_WAVE,
     SETTLE_SECONDS_DEFAULT,
     Maintenance,
@@ -28,9 +29,8 @@ from fleet.model.maintenance import (
     Options,
     wave_size,
 )
-from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.task import Task, TaskKind, TaskState
-from fleet.model.task_params import MaintenanceParams
+from fleet.model.tasks.task import Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import MaintenanceParams
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes

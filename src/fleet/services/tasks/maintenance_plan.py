@@ -9,8 +9,8 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
-from fleet.model.task import PARALLEL, Task, TaskKind
-from fleet.model.task_params import DrainDetails, WaveMoveDetails
+from fleet.model.tasks.task import PARALLEL, Task, TaskKind
+from fleet.model.tasks.task_params import DrainDetails, WaveMoveDetails
 from fleet.placement.moves.waves import Apart, Wave, Waves
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader

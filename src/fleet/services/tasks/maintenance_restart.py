@@ -11,7 +11,7 @@ from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.task import TaskKind
+from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations.power.power import queue_power_change
 from fleet.services.tasks import steps

@@ -23,10 +23,10 @@ from fleet.ledger.records.instance_queries import kin
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.lifecycle import InstanceState
-from fleet.model.maintenance import Options
-from fleet.model.siblings import Group, SiblingIndex
-from fleet.model.task import Task
-from fleet.model.task_params import MaintenanceParams
+from fleet.model.scheduling.siblings import Group, SiblingIndex
+from fleet.model.tasks.maintenance import Options
+from fleet.model.tasks.task import Task
+from fleet.model.tasks.task_params import MaintenanceParams
 from fleet.services.base.context import Context
 from fleet.services.tasks import steps
 from fleet.services.tasks.guest_health import GuestHealth, GuestHistory

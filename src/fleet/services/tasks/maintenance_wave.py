@@ -13,10 +13,10 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import maintenance_guests, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member, Options
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.task import MoveState, Task, TaskState
-from fleet.model.task_params import DrainDetails, MaintenanceParams
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.tasks.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member, Options
+from fleet.model.tasks.task import MoveState, Task, TaskState
+from fleet.model.tasks.task_params import DrainDetails, MaintenanceParams
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel

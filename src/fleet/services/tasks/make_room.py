@@ -9,11 +9,11 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import instances
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import rebalancing, tasks
-from fleet.model import closed_pools
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
-from fleet.model.task import MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import MakeRoomDetails, MakeRoomParams
+from fleet.model.storage import closed_pools
+from fleet.model.tasks.task import MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import MakeRoomDetails, MakeRoomParams
 from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, nodes_to_hold, plan_room, possible_targets
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts

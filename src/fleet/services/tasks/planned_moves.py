@@ -12,15 +12,15 @@ from fleet.ledger.nodes import abilities, loads
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import rebalancing
-from fleet.model import cpu_features
-from fleet.model.admission import Charge
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
+from fleet.model.capacity.admission import Charge
+from fleet.model.domains import cpu_features
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
 from fleet.model.lifecycle import POWERED, InstanceState
-from fleet.model.load import GuestLoad
+from fleet.model.nodes.load import GuestLoad
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
-from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
-from fleet.model.task_params import PlannedMoveDetails
+from fleet.model.tasks.task import UNSTARTED, Move, MoveState, Task, TaskState
+from fleet.model.tasks.task_params import PlannedMoveDetails
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.cpu_demand import Reading

@@ -20,10 +20,10 @@ from fleet.ledger.nodes import drains, maintenance_nodes, node_names, node_regis
 from fleet.ledger.records.task_state import displaced_guests, rebalancing, tasks
 from fleet.ledger.records.task_state.displaced_guests import Note
 from fleet.model.errors import Conflict
-from fleet.model.maintenance import IN_WAVE, MaintenanceState
-from fleet.model.node import NodeState
-from fleet.model.task import PARALLEL, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import DrainDetails, RebalanceDetails, RebalanceParams, WaveMoveDetails
+from fleet.model.nodes.node import NodeState
+from fleet.model.tasks.maintenance import IN_WAVE, MaintenanceState
+from fleet.model.tasks.task import PARALLEL, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import DrainDetails, RebalanceDetails, RebalanceParams, WaveMoveDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.forecast import Forecast
 from fleet.services.tasks import companion_moves, displaced, drain, restart_plan, steps

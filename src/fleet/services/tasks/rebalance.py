@@ -18,8 +18,8 @@ from typing import Final
 from fleet.ledger.records import instances
 from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.model.lifecycle import InstanceState
-from fleet.model.task import TIMER, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import BalanceDetails, PlannedMoveDetails, RebalanceDetails, RebalanceParams
+from fleet.model.tasks.task import TIMER, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import BalanceDetails, PlannedMoveDetails, RebalanceDetails, RebalanceParams
 from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.loads import Loads
 from fleet.placement.moves.rebalance import Strands, plan_rebalance

@@ -9,10 +9,10 @@ import numpy as np
 from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instance_queries.watches import PlacedInstance
 from fleet.ledger.records.task_state import rebalancing, tasks
-from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.request import PlacementRequest
-from fleet.model.task import TIMER, Move, Task, TaskKind
-from fleet.model.task_params import PlannedMoveDetails, RebalanceDetails
+from fleet.model.scheduling.neighbour_rules import NeighbourRules
+from fleet.model.tasks.task import TIMER, Move, Task, TaskKind
+from fleet.model.tasks.task_params import PlannedMoveDetails, RebalanceDetails
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves import recheck

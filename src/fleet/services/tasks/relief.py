@@ -14,8 +14,8 @@ from typing import Final
 from fleet.ledger.nodes import loads
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import rebalancing, tasks
-from fleet.model.task import TIMER, UNSTARTED, MoveState, Task, TaskKind
-from fleet.model.task_params import RebalanceParams, ReliefDetails, Unrelieved
+from fleet.model.tasks.task import TIMER, UNSTARTED, MoveState, Task, TaskKind
+from fleet.model.tasks.task_params import RebalanceParams, ReliefDetails, Unrelieved
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.relief import (

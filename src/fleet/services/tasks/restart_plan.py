@@ -10,13 +10,13 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
-from fleet.model import disk_actions
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.capacity.resources import noun_of
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.data_disks import as_requested
 from fleet.model.disks import ROOT, Disk
-from fleet.model.resources import noun_of
-from fleet.model.task import UNSTARTED, Move, Task, TaskKind
-from fleet.model.task_params import EvacuationTaskParams, VerdictDetails
+from fleet.model.storage import disk_actions
+from fleet.model.tasks.task import UNSTARTED, Move, Task, TaskKind
+from fleet.model.tasks.task_params import EvacuationTaskParams, VerdictDetails
 from fleet.placement.explain.explanation import not_enough
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import Guest, Needs, Place

@@ -14,7 +14,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskActivity
-from fleet.model.task import UNSTARTED, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task import UNSTARTED, MoveState, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
 from fleet.services.tasks import (

@@ -17,16 +17,16 @@ from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
-from fleet.model import storage_pools
+from fleet.model.base.stored_form import StoredForm
+from fleet.model.capacity.supply import totals_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.node import NodeAbilities
-from fleet.model.operation import RECEIVING_STEP, MigrationStep, OperationView
-from fleet.model.operation_params import DeadlineParams
-from fleet.model.stored_form import StoredForm
-from fleet.model.supply import totals_of
-from fleet.model.task import (
+from fleet.model.nodes.node import NodeAbilities
+from fleet.model.operations.operation import RECEIVING_STEP, MigrationStep, OperationView
+from fleet.model.operations.operation_params import DeadlineParams
+from fleet.model.storage import storage_pools
+from fleet.model.tasks.task import (
     DEADLINE_SECONDS,
     PARALLEL,
     PICK_UP_SECONDS,
@@ -37,7 +37,7 @@ from fleet.model.task import (
     TaskKind,
     TaskState,
 )
-from fleet.model.task_params import DrainDetails
+from fleet.model.tasks.task_params import DrainDetails
 from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.moves.receivers import reachable_pools
 from fleet.placement.stage import all_stages

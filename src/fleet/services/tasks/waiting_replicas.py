@@ -14,8 +14,8 @@ from typing import Final
 from fleet.ledger.nodes import neighbours, node_registry, recovery_obstacles
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.task_state import tasks
-from fleet.model.task import UNSTARTED, Move, MoveState, Task
-from fleet.model.task_params import EvacuationTaskParams
+from fleet.model.tasks.task import UNSTARTED, Move, MoveState, Task
+from fleet.model.tasks.task_params import EvacuationTaskParams
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.replicas import would_wait
 from fleet.services.base.context import Context

@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import Disk
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import Amounts
 from fleet.placement.stage import all_strategies
 from fleet.simulation.scenario import SECOND_US, KeyedRandom
 

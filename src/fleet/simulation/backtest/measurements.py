@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.node import NodeRecord
+from fleet.model.nodes.node import NodeRecord
 from fleet.placement.columns import UNKNOWN, Floats, Ints
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.simulation.scenario import SECOND_US

@@ -10,14 +10,15 @@ from decimal import Decimal
 
 import numpy as np
 
-from fleet.model import capacity, storage_pools, supply
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import with_all_free
-from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, CapacityRow, NodeRecord, NodeState, Scheduling
-from fleet.model.resources import Amounts
-from fleet.model.sample import SPINDLES_BUSY
-from fleet.model.supply import Need
+from fleet.model.capacity import capacity, supply
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import Need
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_inventory import with_all_free
+from fleet.model.nodes.figures import measured_of
+from fleet.model.nodes.node import COUNTED_SAMPLE_AGE_SECONDS, CapacityRow, NodeRecord, NodeState, Scheduling
+from fleet.model.nodes.sample import SPINDLES_BUSY
+from fleet.model.storage import storage_pools
 from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Ints, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
+from fleet.model.capacity.supply import totals_of
 from fleet.model.request import Placement, PlacementRequest
-from fleet.model.supply import totals_of
 from fleet.placement.choice import best_node
 from fleet.placement.columns import UNLIMITED
 from fleet.placement.pipeline import decide_on

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fleet.model.disks import ROOT
-from fleet.model.leftovers import ENTRY_NAME
+from fleet.model.storage.leftovers import ENTRY_NAME
 from fleet.storage.directory.disk_files import OVERLAY, files_of
 from fleet.storage.directory.removal import remove_or_set_aside
 from fleet.storage.files import files_in, is_present, make_folder, rename_durably, sync_folder

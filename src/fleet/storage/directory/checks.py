@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.findings import Finding, Verdict
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.nodes.findings import Finding, Verdict
 from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.pool import Pool, QemuUser
 from fleet.sysfs.mounts import mount_of

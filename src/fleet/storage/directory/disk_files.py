@@ -7,8 +7,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT
-from fleet.model.units import GIB
 from fleet.storage.files import files_in, make_folder, sync_folder, write_once
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.qcow2 import QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header

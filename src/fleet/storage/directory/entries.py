@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import refused
-from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage, is_note
+from fleet.model.domains.driver_errors import refused
+from fleet.model.storage.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage, is_note
 from fleet.storage import kept_disks
 from fleet.storage.directory.disk_files import all_disk_files, disk_name_of
 from fleet.storage.files import files_in, is_present, rename_durably

@@ -20,9 +20,9 @@ from typing import Final, Self
 from uuid import uuid4
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.input_errors import shown
-from fleet.model.pool_setting import PoolLocation
+from fleet.model.storage.pool_setting import PoolLocation
 from fleet.storage.mounted_folder import ANSWER_SECONDS, MountedFolder
 from fleet.storage.pool import NO_ANSWER
 from fleet.sysfs.mounts import device_of

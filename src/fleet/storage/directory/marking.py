@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.storage.directory.folders import MARKER_FILE, PoolFolders, PoolMarker
 from fleet.storage.footprints import GUEST_FOLDER
 from fleet.storage.mounted_folder import network_file_system

@@ -7,12 +7,12 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.findings import Finding
-from fleet.model.leftovers import PoolPage
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.nodes.findings import Finding
+from fleet.model.storage.leftovers import PoolPage
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.directory import entries
 from fleet.storage.directory.aside import bases_of_aside_disks
 from fleet.storage.directory.checks import check_further_pool, check_storage

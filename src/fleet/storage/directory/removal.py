@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import uuid4
 
-from fleet.model.leftovers import AsideReason
+from fleet.model.storage.leftovers import AsideReason
 from fleet.storage.files import rename_durably
 from fleet.telemetry import get_logger
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.disk_stream.chain import Block
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.storage.files import require_room
 from fleet.storage.formats.plain_qcow2 import write_plain_qcow2
 

@@ -7,9 +7,9 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.disk_stream.chain import Block
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.progress import Cancelled, Progress, never, no_progress
-from fleet.model.units import GIB
+from fleet.model.operations.progress import Cancelled, Progress, never, no_progress
 from fleet.storage.directory import disk_files
 from fleet.storage.directory.aside import AsideFolder
 from fleet.storage.directory.disk_files import (

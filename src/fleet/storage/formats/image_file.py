@@ -4,9 +4,9 @@ import struct
 from dataclasses import dataclass, field
 from typing import Final
 
-from fleet.model.arch import AMD64, ARM64
+from fleet.model.base.arch import AMD64, ARM64
+from fleet.model.base.units import GIB
 from fleet.model.image import ImageFormat
-from fleet.model.units import GIB
 from fleet.storage.formats import initramfs, iso_image
 from fleet.storage.formats.boot_sector import (
     SECTOR,

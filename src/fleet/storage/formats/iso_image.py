@@ -4,7 +4,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from fleet.model.arch import AMD64, ARM64
+from fleet.model.base.arch import AMD64, ARM64
 from fleet.storage.formats.boot_sector import Readable
 
 BLOCK: Final = 2048

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.storage.formats.boot_sector import SECTOR, Readable
 
 QCOW2_MAGIC: Final = b"QFI\xfb"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.domains.driver_errors import HypervisorError, refused
 
 PROGRAM: Final = "qemu-img"
 # zstd is several times as fast as zlib, and every supported QEMU reads it.

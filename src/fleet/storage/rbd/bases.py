@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
-from fleet.model.driver_errors import raise_if_cancelled
-from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.model.domains.driver_errors import raise_if_cancelled
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.files import is_present, no_room
 from fleet.storage.formats import qemu_img
 from fleet.storage.formats.qcow2 import stored_bytes, virtual_bytes

@@ -4,8 +4,8 @@ import errno
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from fleet.model.findings import Finding, Verdict
-from fleet.model.pool_setting import CEPH_SECRET_UUID
+from fleet.model.nodes.findings import Finding, Verdict
+from fleet.model.storage.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.pool import OpenInQemu
 from fleet.storage.rbd.commands import summary_of
 from fleet.storage.rbd.images import RbdImages

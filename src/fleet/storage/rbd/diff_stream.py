@@ -6,7 +6,7 @@ from typing import Final
 
 from fleet.disk_stream.chain import Block
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 
 OBJECT_BYTES: Final = 4 * MIB  # of an image; a write that stays inside an object is one request to one OSD
 _WRITE: Final = struct.Struct("<cQQ")

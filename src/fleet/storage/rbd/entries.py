@@ -18,8 +18,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from fleet.model.driver_errors import refused
-from fleet.model.leftovers import UNMEASURED, UUID_CHARACTERS, AsideReason, Footprint, PoolEntry, PoolPage
+from fleet.model.domains.driver_errors import refused
+from fleet.model.storage.leftovers import UNMEASURED, UUID_CHARACTERS, AsideReason, Footprint, PoolEntry, PoolPage
 from fleet.storage.footprints import CHANGED
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.images import RbdImages

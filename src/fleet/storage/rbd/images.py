@@ -24,8 +24,8 @@ from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.disk_stream.chain import Block
-from fleet.model.driver_errors import HypervisorError, refused, unfit_request
-from fleet.model.pool_setting import CEPH_SECRET_UUID
+from fleet.model.domains.driver_errors import HypervisorError, refused, unfit_request
+from fleet.model.storage.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.formats import qemu_img
 from fleet.storage.listings import Listing
 from fleet.storage.rbd.commands import CALL_SECONDS, Ceph, side_by_side, summary_of

@@ -17,8 +17,8 @@
 import re
 from typing import Final, NamedTuple, Self
 
-from fleet.model import leftovers
 from fleet.model.disks import ROOT
+from fleet.model.storage import leftovers
 
 IMAGE_DISK: Final = "disk"
 OWN_DISK: Final = "disk.own"

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from uuid import uuid4
 
-from fleet.model.leftovers import AsideReason
+from fleet.model.storage.leftovers import AsideReason
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.forks import remove_with_dependents
 from fleet.storage.rbd.images import RbdImages

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Final
 from uuid import UUID
 
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.findings import Finding, Verdict
-from fleet.model.leftovers import PoolEntry, PoolPage
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.nodes.findings import Finding, Verdict
+from fleet.model.storage.leftovers import PoolEntry, PoolPage
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.files import make_folder
 from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.pool import NO_ANSWER, GuestVolumes, NotMarked, OpenInQemu, Pool, PoolSpace, QemuUser

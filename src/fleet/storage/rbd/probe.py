@@ -18,9 +18,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from fleet.model.leftovers import AsideReason
-from fleet.model.pool_identity import devices_text, difference, identity_text
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.leftovers import AsideReason
+from fleet.model.storage.pool_identity import devices_text, difference, identity_text
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.rbd.addresses import source_addresses
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.maps import PoolMap, osds_of_rule, pool_map_of, read_pool_map

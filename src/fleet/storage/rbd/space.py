@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from fleet.storage.pool import PoolSpace
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.names import GuestImage

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from fleet.model.findings import Finding, Verdict
+from fleet.model.nodes.findings import Finding, Verdict
 from fleet.storage.rbd.images import RbdImages
 
 _ON_REMOVE: Final = "rbd_move_to_trash_on_remove"

@@ -11,10 +11,10 @@ from pathlib import Path
 from uuid import uuid4
 
 from fleet.disk_stream.chain import Block
+from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, unfit_request
-from fleet.model.progress import Cancelled, Progress, never, no_progress
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, unfit_request
+from fleet.model.operations.progress import Cancelled, Progress, never, no_progress
 from fleet.storage.files import no_room
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import STAGING_PREFIX, Aside, Clone, GuestVolumes, Staging

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
-from fleet.model.pool_setting import CEPH_SECRET_UUID
+from fleet.model.storage.pool_setting import CEPH_SECRET_UUID
 from fleet.trial.embedded_ceph.programs import write_launchers
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import LIBRARIES

@@ -8,8 +8,8 @@ from typing import Final
 
 from fleet import sysfs
 from fleet.config.shell_file import write_shell_file
-from fleet.model.cpu_list import cpu_list_text
-from fleet.model.pool_setting import parse_pools
+from fleet.model.hardware.cpu_list import cpu_list_text
+from fleet.model.storage.pool_setting import parse_pools
 from fleet.storage.pools import make_pool_of_fixed_size
 from fleet.sysfs.topology import cpus_of, read_cells
 from fleet.trial.embedded_hosts import machine

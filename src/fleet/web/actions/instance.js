@@ -101,7 +101,7 @@ function resized(instance, typed) {
   return Object.keys(amounts).length ? { ...body, custom_resources: amounts } : body;
 }
 
-/** Says whether the guest must restart for a size. `live_size` in `model/sizes.py` has the same rules. */
+/** Says whether the guest must restart for a size. `live_size` in `model/instances/sizes.py` has the same rules. */
 export function restartNotice(instance, { cpus = instance.cpus, memory_mb: memoryMb = instance.memory_mb }) {
   if (instance.external || !["running", "paused"].includes(instance.state)) return null;
   const addedMb = memoryMb - instance.memory_mb;

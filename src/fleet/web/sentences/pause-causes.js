@@ -1,4 +1,4 @@
-// Why a guest is paused, in words. A test keeps them equal to those of model/pause_causes.py.
+// Why a guest is paused, in words. A test keeps them equal to those of model/power/pause_causes.py.
 
 const PAUSE_CAUSES = {
   user: "somebody has paused it on its node",

@@ -14,7 +14,7 @@ import pytest
 
 from fleet.cli.disk_import import conversion, formats, run
 from fleet.cli.outcome import Misused
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from fleet.storage.formats.image_file import BadImage
 from tests.hypervisor.image_files import partitioned, raw
 

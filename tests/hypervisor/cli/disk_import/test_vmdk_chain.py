@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.disk_import import conversion, formats
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.storage.formats.image_file import BadImage
 
 DATA = random.Random(1).randbytes(2 * MIB)

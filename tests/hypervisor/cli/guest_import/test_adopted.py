@@ -11,7 +11,7 @@ import pytest
 from fleet.cli.guest_import import adopted
 from fleet.cli.guest_import.reading import read_guest
 from fleet.cli.guest_import.source_guest import Unavailable
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.trial.control_plane import command_path
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.libvirt_node import NODE, WORK_SECONDS_MAX, libvirt_node

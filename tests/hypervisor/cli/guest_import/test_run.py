@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.trial.control_plane import command_path
 from tests.benchmarks.guests import BOOT_SECTOR

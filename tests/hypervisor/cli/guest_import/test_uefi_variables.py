@@ -7,7 +7,7 @@ import pytest
 
 from fleet.cli.guest_import.source_guest import DiskFile, SourceGuest, Unavailable
 from fleet.cli.guest_import.uefi_variables import read_variables
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.storage.formats.uefi.variable_store import variables_in
 from tests.support.storage.efi_disks import flash, variable
 

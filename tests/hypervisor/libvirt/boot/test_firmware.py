@@ -20,8 +20,8 @@ from fleet.hypervisor.libvirt.boot.firmware import (
     write_variables,
 )
 from fleet.hypervisor.libvirt.host import Host
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.storage.firmware_state import PACKED_VARIABLES_BYTES_MAX

@@ -10,7 +10,7 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger import updates
 from fleet.ledger.records import images
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.storage.formats.uefi.boot_entries import entry_for, with_entries
 from fleet.storage.formats.uefi.loaders import vendor_loaders
 from fleet.storage.formats.uefi.variable_store import variables_in, with_variables

@@ -11,7 +11,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.volume import Volume
 from tests.hypervisor.single_guest import EMPTY
 

@@ -10,11 +10,11 @@ from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.features import Feature
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
-from fleet.model.progress import never, no_progress
+from fleet.model.nodes.features import Feature
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.formats import qemu_img
 from fleet.storage.formats.uefi import first_variables
 from fleet.storage.formats.uefi.variable_store import GLOBAL, data_of, has_keys, variables_in

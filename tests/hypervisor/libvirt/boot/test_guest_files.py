@@ -15,9 +15,9 @@ from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.guest_files import host_name, renew_kept_seed, seed, write_guest_files
 from fleet.hypervisor.libvirt.boot.network_config import seed_version
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.guest import user_data_digest
-from fleet.model.interfaces import interfaces_of, version_1_macs
+from fleet.model.networks.interfaces import interfaces_of, version_1_macs
 from fleet.storage.home import GuestHome
 from fleet.storage.pools import volumes_in
 from tests.support.guests.cloud_init import files_of

@@ -11,13 +11,13 @@ from fleet.hypervisor.libvirt.boot.saved_variables import tpm_in_pool
 from fleet.hypervisor.libvirt.boot.state_files import write_tpm_copy
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.pool_setting import RbdLocation
-from fleet.model.storage_pools import PoolSample
-from fleet.model.update import InstanceUpdate
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.pool_setting import RbdLocation
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.conditions import of_guests
 from fleet.services.disk_snapshots import reading
 from fleet.services.operations.changes.update import update_instance

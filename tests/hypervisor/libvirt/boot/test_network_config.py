@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.model.address_range import version_of
-from fleet.model.fixed_addresses import without_prefix
-from fleet.model.interfaces import Interface
+from fleet.model.networks.address_range import version_of
+from fleet.model.networks.fixed_addresses import without_prefix
+from fleet.model.networks.interfaces import Interface
 from tests.support.guests import cloud_init
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # the first run downloads the packages

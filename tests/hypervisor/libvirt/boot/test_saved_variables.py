@@ -5,7 +5,7 @@ from unittest.mock import Mock, call
 import pytest
 
 from fleet.hypervisor.libvirt.boot.saved_variables import save_changes
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.home import VARIABLES
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.interfaces import interfaces_of, version_1_macs
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.networks.interfaces import interfaces_of, version_1_macs
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.system_libvirt import system_libvirt

@@ -20,7 +20,7 @@ from fleet.hypervisor.libvirt.boot import tpm_helper
 from fleet.hypervisor.libvirt.boot.tpm_files import TpmFiles
 from fleet.hypervisor.libvirt.boot.tpm_folder import STATE_BYTES_MAX, TpmFolder
 from fleet.hypervisor.libvirt.boot.tpm_helper import TpmHelper
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.provision import SWTPM, required
 from tests.servers import wait_until
 

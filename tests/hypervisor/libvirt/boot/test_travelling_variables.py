@@ -13,8 +13,8 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.storage_pools import PoolSample
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
 from tests.hypervisor import libvirt_rig

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.libvirt.boot.variable_watch import PAUSE_SECONDS, VariableWatch, WatchedFile
-from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.domains.driver_errors import HypervisorError, refused
 
 
 class Node:

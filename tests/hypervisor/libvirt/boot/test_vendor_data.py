@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.model.interfaces import Interface
+from fleet.model.networks.interfaces import Interface
 from tests.support.guests import cloud_init
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]  # the first run downloads the packages

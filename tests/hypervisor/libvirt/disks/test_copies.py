@@ -17,9 +17,9 @@ from fleet.hypervisor.libvirt.disks.snapshot import DiskExport
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.guest import pause as guest_pause
 from fleet.model.disks import ROOT, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.progress import never, no_progress
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.directory.disk_files import files_of
 from fleet.storage.directory.folders import MARKER_FILE
 from fleet.storage.directory.volumes import DirectoryVolumes

@@ -17,8 +17,8 @@ from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks import data_disks
 from fleet.hypervisor.libvirt.xml import domain as domain_xml
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.driver_errors import HypervisorError, StorageOffline
-from fleet.model.operation_params import Displacement
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline
+from fleet.model.operations.operation_params import Displacement
 from fleet.storage.directory.disk_files import data_path, is_blank
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, wait_until_it_serves

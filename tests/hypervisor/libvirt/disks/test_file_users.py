@@ -9,7 +9,7 @@ import pytest
 
 from fleet.hypervisor.libvirt import host
 from fleet.hypervisor.libvirt.disks import file_users
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain_spec import DomainSpec
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.provision import SWTPM, required

@@ -9,11 +9,11 @@ import pytest
 
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.progress import ProgressReport, no_progress
+from fleet.model.operations.progress import ProgressReport, no_progress
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains

@@ -12,8 +12,8 @@ from fleet.hypervisor.libvirt import adoption
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NotFound
-from fleet.model.leftovers import Leftover
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
+from fleet.model.storage.leftovers import Leftover
 from fleet.services.audit import domain_audit, domain_repairs
 from fleet.services.leftovers import catalogue
 from fleet.services.operations.deletion.delete import delete_instance

@@ -12,12 +12,12 @@ from fleet.hypervisor.contract import DiskMoveSpec, MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.guest import pause
-from fleet.model.disk_move import stale_suffix
+from fleet.model.base.units import MIB
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.units import MIB
+from fleet.model.storage.disk_move import stale_suffix
 from fleet.storage import switch_signs
 from fleet.storage.home import VARIABLES
 from tests.hypervisor.conftest import LibvirtHost

@@ -10,10 +10,10 @@ from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import VARIABLES
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.image import Firmware
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.directory.disk_files import OWN_DISK
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import Node, nodes

@@ -11,7 +11,7 @@ from fleet.hypervisor.libvirt.disks import restore
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.progress import no_progress
+from fleet.model.operations.progress import no_progress
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.home import VARIABLES
 

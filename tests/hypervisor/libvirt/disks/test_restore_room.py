@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.model.operation import WorkResult
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.storage.incoming_disk import IncomingDisk
 from tests.hypervisor import libvirt_rig

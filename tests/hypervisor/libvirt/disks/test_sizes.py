@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 from fleet.hypervisor.libvirt.disks.sizes import DiskSizes
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.units import GIB
 from fleet.storage.volume import Volume
 
 

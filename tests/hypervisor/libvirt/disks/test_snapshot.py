@@ -15,9 +15,9 @@ from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.model.disks import ROOT
-from fleet.model.domain import DomainState
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
-from fleet.model.progress import never, no_progress
+from fleet.model.domains.domain import DomainState
+from fleet.model.domains.driver_errors import Fault, HypervisorError, raise_if_cancelled
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state

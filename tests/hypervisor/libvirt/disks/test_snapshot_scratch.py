@@ -11,9 +11,9 @@ import pytest
 from fleet.agent.scratch_watch import ScratchWatch
 from fleet.hypervisor.libvirt.disks import snapshot
 from fleet.hypervisor.libvirt.disks.snapshot import DiskExport
-from fleet.model.domain import PauseReason
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
+from fleet.model.domains.domain import PauseReason
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains

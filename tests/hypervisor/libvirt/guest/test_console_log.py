@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.libvirt.guest.console_log import CONSOLE_LOG, FILE_BYTES_MAX, FILES, cut_log, put_before, read_log
-from fleet.model.console_log import ConsolePart
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.domains.driver_errors import HypervisorError
 
 MIB = 1024**2
 

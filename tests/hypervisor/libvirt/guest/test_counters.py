@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.hypervisor import host_pair
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.servers import wait_until

@@ -10,8 +10,8 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import full_pool
-from fleet.model.domain import PauseReason
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.domains.domain import PauseReason
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID
 from tests.hypervisor.libvirt_driver import put_tiny

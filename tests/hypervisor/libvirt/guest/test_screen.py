@@ -14,10 +14,10 @@ import pytest
 
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.progress import never, no_progress
-from fleet.model.screen_limits import PNG_SIGNATURE
+from fleet.model.console.display import NoScreen
+from fleet.model.console.screen_limits import PNG_SIGNATURE
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.operations.progress import never, no_progress
 from fleet.time_limit import in_thread
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 from PIL import Image
 
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.console.display import NoScreen
+from fleet.model.domains.driver_errors import HypervisorError
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.servers import wait_until
 from tests.support.guests.screen_text import screen_text, vga_font

@@ -17,9 +17,9 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, NO_GPUS, SharedCpus, with_hardware
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY

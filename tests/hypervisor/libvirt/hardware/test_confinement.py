@@ -14,12 +14,12 @@ from fleet import sysfs
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.disks.reader import start_reader
-from fleet.model.cpu_list import parse_cpu_list
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.hardware.cpu_list import parse_cpu_list
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.progress import never, no_progress
 from fleet.sysfs.files import text_of
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.libvirt_rig import hosts, uris  # noqa: F401 - fixtures

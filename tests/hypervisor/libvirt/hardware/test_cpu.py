@@ -10,9 +10,9 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
-from fleet.model import cpu_features
+from fleet.model.domains import cpu_features
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import open_driver

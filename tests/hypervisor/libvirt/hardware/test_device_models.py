@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from fleet.hypervisor.libvirt.hardware.device_models import device_features
 from fleet.hypervisor.libvirt.host import AARCH64, Host
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", max_vcpus=1, has_sata=True)
 CARDS = {Feature.E1000E, Feature.VMXNET3}

@@ -12,9 +12,9 @@ from fleet.hypervisor.libvirt.hardware.passthrough import first_obstacle, functi
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.gpu_report import CardHolder
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.hardware.gpu_report import CardHolder
 from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY

@@ -6,8 +6,8 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.model.domain import GuestTraits
-from fleet.model.interfaces import interfaces_of
+from fleet.model.domains.domain import GuestTraits
+from fleet.model.networks.interfaces import interfaces_of
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID
 from tests.hypervisor.system_libvirt import system_libvirt

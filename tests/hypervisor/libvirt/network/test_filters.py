@@ -8,9 +8,9 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.libvirt.xml.filters import FILTERS, put_filter
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.features import Feature
-from fleet.model.interfaces import Interface, interfaces_of
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.interfaces import Interface, interfaces_of
+from fleet.model.nodes.features import Feature
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.system_libvirt import system_libvirt
 from tests.hypervisor.taps import arp, ethernet, icmpv6, in_network_of, open_tap, shell, tagged, udp

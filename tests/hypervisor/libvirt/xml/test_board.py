@@ -10,7 +10,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.board import renew_generation_id
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
-from fleet.model.board import BOARD_VERSION
+from fleet.model.domains.board import BOARD_VERSION
 from tests.hypervisor.single_guest import EMPTY
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=64, has_generation_id=True)

@@ -7,9 +7,9 @@ import pytest
 
 from fleet.measure.hardware.devices import judge_devices
 from fleet.measure.hardware.facts import HostFacts, Setup
-from fleet.model.device_file import parse_device_file
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.hardware.device_file import parse_device_file
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.sysfs.pci import read_bus
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY

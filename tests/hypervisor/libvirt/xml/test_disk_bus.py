@@ -9,13 +9,13 @@ import pytest
 
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
-from fleet.model.board import BOARD_VERSION
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.disks import ROOT, Disk
+from fleet.model.domains.board import BOARD_VERSION
 from fleet.model.image import ImageFormat
-from fleet.model.network import NETWORKS_MAX
-from fleet.model.progress import never, no_progress
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
+from fleet.model.networks.network import NETWORKS_MAX
+from fleet.model.operations.progress import never, no_progress
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import SECONDS_MAX, Node
 from tests.hypervisor.libvirt_driver import marked_pool, move_root, open_driver

@@ -10,7 +10,7 @@ from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml.display import has_display, vnc_index
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
-from fleet.model.network import parse_networks
+from fleet.model.networks.network import parse_networks
 from tests.hypervisor.single_guest import EMPTY
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, has_vnc=True)

@@ -12,9 +12,9 @@ import pytest
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume, with_disk_names
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.interfaces import version_1_macs
-from fleet.model.network import parse_networks
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.interfaces import version_1_macs
+from fleet.model.networks.network import parse_networks
 from fleet.storage.volume import Volume
 
 SPEC = DomainSpec(

@@ -6,7 +6,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles, firmware_in, put_firmware, with_code
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 
 PLAIN = """<domain><os firmware='efi'><firmware><feature enabled='no' name='secure-boot'/></firmware>
     <loader>/a/code</loader><nvram template='/a/vars' templateFormat='raw'>/g/nvram.fd</nvram></os></domain>"""

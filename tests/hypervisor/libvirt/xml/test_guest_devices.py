@@ -11,8 +11,8 @@ from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.hypervisor.libvirt.xml.guest_devices import has_guest_devices, put_guest_devices
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.network import parse_networks
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.networks.network import parse_networks
 from fleet.model.virtual_hardware import VirtualHardware
 from fleet.storage.pool import QemuUser
 from fleet.storage.volume import Volume

@@ -9,7 +9,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
-from fleet.model.present_virtual_hardware import as_fact
+from fleet.model.domains.present_virtual_hardware import as_fact
 from fleet.storage.volume import Volume
 from tests.hypervisor.single_guest import EMPTY
 

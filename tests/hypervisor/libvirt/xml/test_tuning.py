@@ -10,8 +10,8 @@ from fleet.hypervisor.libvirt import host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, moved_definition
 from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.network import parse_networks
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.networks.network import parse_networks
 from fleet.storage.pool import QemuUser
 from fleet.storage.volume import Volume
 from tests.hypervisor.single_guest import EMPTY

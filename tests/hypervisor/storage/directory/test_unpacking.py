@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.units import GIB, MIB
+from fleet.model.base.units import GIB, MIB
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.directory import unpacking
 from fleet.storage.directory.unpacking import unpack_disk
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.driver_errors import HypervisorError, refused
-from fleet.model.progress import never, no_progress
-from fleet.model.units import GIB, MIB
+from fleet.model.domains.driver_errors import HypervisorError, refused
+from fleet.model.operations.progress import never, no_progress
 from fleet.storage.markers import Markers
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.images import RbdImages

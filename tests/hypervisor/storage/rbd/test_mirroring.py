@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from tests.support.storage.rbd_images import images_in, opened, volumes_of
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("ceph_commands")]

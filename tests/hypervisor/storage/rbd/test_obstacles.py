@@ -4,8 +4,8 @@ import errno
 
 import pytest
 
+from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import ROOT
-from fleet.model.units import GIB, MIB
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.names import GuestImage
 from fleet.storage.rbd.parts import Parts

@@ -10,10 +10,10 @@ import pytest
 from fleet.config import load_settings
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.open_check import failure_to_open
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.findings import Verdict
-from fleet.model.pool_setting import CEPH_SECRET_UUID
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.nodes.findings import Verdict
+from fleet.model.storage.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.pool import NotMarked
 from fleet.storage.pools import Pools
 from fleet.storage.rbd import pool as rbd_pool

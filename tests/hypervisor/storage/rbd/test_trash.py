@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.findings import Verdict
+from fleet.model.nodes.findings import Verdict
 from fleet.storage.rbd.trash import check_trash, trashed_names
 from tests.support.storage.rbd_images import GUEST, images_in, volumes_of
 

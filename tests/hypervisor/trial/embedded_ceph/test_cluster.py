@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.model.pool_setting import CEPH_SECRET_UUID
+from fleet.model.storage.pool_setting import CEPH_SECRET_UUID
 from fleet.trial.embedded_ceph.cluster import EmbeddedCeph
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.libvirt.boot.guest_files import seed
-from fleet.model.interfaces import Interface
+from fleet.model.networks.interfaces import Interface
 from fleet.trial.embedded_hosts import machine, packages
 from fleet.trial.embedded_hosts.nodes import check_folders
 from fleet.trial.embedded_hosts.packages import fetch

@@ -12,7 +12,7 @@ from fleet.ledger.db import ledger_format, migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.migrations import rewriting
 from fleet.ledger.records.instance_queries import watches
-from fleet.model.interfaces import version_1_macs
+from fleet.model.networks.interfaces import version_1_macs
 from tests.servers import fresh_database
 from tests.support.ledger.fleet_setup import execute, rows
 

@@ -17,8 +17,8 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.task import TaskKind
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.tasks.task import TaskKind
 from tests.support.ledger.fleet_setup import execute, rows
 
 GUEST = {"namespace": "lab", "cpus": 1, "memory_mb": 64, "disk_gb": 1}

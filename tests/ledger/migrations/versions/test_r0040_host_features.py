@@ -13,8 +13,8 @@ from fleet.ledger.nodes import node_registry, recovery_obstacles
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.lifecycle import OperationState
-from fleet.model.present_virtual_hardware import features_of_guest
 from fleet.services.base.calls import NodeScope
 from fleet.services.monitoring import node_troubles, rule_check
 from fleet.services.operations.engine.held_operation import interruption

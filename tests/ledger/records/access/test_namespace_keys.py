@@ -13,9 +13,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import Credential, KeySecret, KeyView
 from fleet.ledger.records.control_plane import leases
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.base.timestamps import iso
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict
-from fleet.model.timestamps import iso
 from tests.servers import wait_until
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup

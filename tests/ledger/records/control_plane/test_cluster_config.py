@@ -12,8 +12,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.config_value import ConfigError
-from fleet.model.sample import SampleIn
+from fleet.model.config.config_value import ConfigError
+from fleet.model.nodes.sample import SampleIn
 from fleet.services.base.configuration import Configuration
 from tests.support.databases.row_locks import open_transaction
 from tests.support.ledger import fleet_setup

@@ -1,6 +1,6 @@
 import pytest
 
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.monitoring.status import control_plane
 from fleet.services.monitoring.status.host_names import HostNames
 

@@ -16,9 +16,9 @@ from fleet.ledger.db import replication
 from fleet.ledger.nodes import node_registry, recovery_obstacles
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import cluster_config, reconcilers
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.fence_conditions import FenceReason, FenceRefusal
-from fleet.model.fence_devices import parse_devices
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.fencing.fence_conditions import FenceReason, FenceRefusal
+from fleet.model.fencing.fence_devices import parse_devices
 from fleet.queue import redundancy
 from fleet.services.access.authentication import Caller
 from fleet.services.fencing.recovery_forecast import Forecaster

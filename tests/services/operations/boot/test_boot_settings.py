@@ -7,9 +7,9 @@ import pytest
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import changes
-from fleet.model.domain import DomainState, PauseReason, StopCause
-from fleet.model.interfaces import interfaces_of
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.creation.fork import fork, fork_request
 from fleet.services.operations.moves.migration_requests import migrate_instance

@@ -7,8 +7,8 @@ import pytest
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Takeover
 from fleet.ledger.records.access import namespaces
-from fleet.model.domain import DomainState, StopCause
-from fleet.model.operation import WorkResult
+from fleet.model.domains.domain import DomainState, StopCause
+from fleet.model.operations.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.audit.adopt import adopt
 from fleet.services.operations.creation.takeover import take_over

@@ -5,7 +5,7 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import images, instances, operations
-from fleet.model.progress import never, no_progress
+from fleet.model.operations.progress import never, no_progress
 from fleet.services.operations.boot.missing_cdroms import MISSING
 from fleet.services.operations.engine.cancel import cancel
 from tests.support.ledger import fleet_setup

@@ -8,12 +8,12 @@ from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated import state as simulated_state
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import samples
-from fleet.model.driver_errors import refused
+from fleet.model.capacity.resources import Amounts
+from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import Conflict, InvalidRequest
+from fleet.model.instances.sizes import Size, live_size
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.resources import Amounts
-from fleet.model.sizes import Size, live_size
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import Resizing, finished_resize, resize_instance
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.cancel import cancel, end_overdue

@@ -6,9 +6,9 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.model.features import Feature
-from fleet.model.hardware import locked_mb_of
+from fleet.model.hardware.hardware import locked_mb_of
 from fleet.model.lifecycle import OperationKind
+from fleet.model.nodes.features import Feature
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.power.power import change_power
 from fleet.services.scheduling.place import Refusal

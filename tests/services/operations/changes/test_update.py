@@ -5,9 +5,9 @@ import pytest
 from fleet.ledger import updates
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.records import instances, operations
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, ConstraintsBroken, InstanceProtected, InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.request import Reason
-from fleet.model.resources import Amounts
 from fleet.services.explaining.explain import explain_again
 from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.operations.creation.wait_queue import WaitQueue

@@ -10,7 +10,7 @@ from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
 from fleet.ledger.records import operations
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.operations.deletion.delete import delete_instance

@@ -9,8 +9,8 @@ from fleet.ledger.checks import duplicate_addresses
 from fleet.ledger.networks import addresses, changes
 from fleet.ledger.networks.addresses import Address
 from fleet.model.errors import AddressTaken, Conflict, InvalidRequest
-from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.changes.update import SECOND_BOOT
 from fleet.services.operations.creation.create import create_instance

@@ -8,12 +8,12 @@ import pytest
 from fleet.agent.update import write_record
 from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.records.access import namespaces
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import AddressTaken, Conflict, Forbidden, InvalidRequest, RangeFull
-from fleet.model.interfaces import interfaces_of
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.operations.changes.update import SECOND_BOOT, update_instance
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.node import guests

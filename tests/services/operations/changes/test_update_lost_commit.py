@@ -7,7 +7,7 @@ import pytest
 from fleet.ledger import updates
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
 from tests.support.databases.commit_proxy import Cut, Wire
 from tests.support.ledger.fleet_setup import NAMESPACE
 from tests.support.services.placement_setup import context, created, node

@@ -9,8 +9,8 @@ from fleet.ledger.networks import changes
 from fleet.ledger.records import events
 from fleet.ledger.updates import SETTINGS_RENEWED
 from fleet.model.errors import Conflict
-from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.interfaces import interfaces_of
 from fleet.services.operations.changes.update import NEXT_START, SECOND_BOOT
 from fleet.services.operations.power.power import change_power
 from tests.support.ledger.network_setup import THREE, define

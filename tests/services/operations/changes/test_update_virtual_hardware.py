@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
-from fleet.model.present_virtual_hardware import features_of_guest
-from fleet.model.update import InstanceUpdate
+from fleet.model.nodes.features import Feature
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.recreate import recreate

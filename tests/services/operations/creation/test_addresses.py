@@ -12,13 +12,13 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
-from fleet.model.abilities import Abilities
-from fleet.model.domain import Domain, DomainState, GuestTraits
+from fleet.model.domains.domain import Domain, DomainState, GuestTraits
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import AddressTaken
 from fleet.model.guest import user_data_digest
-from fleet.model.guest_info import GuestInfo
-from fleet.model.interfaces import interfaces_of
 from fleet.model.lifecycle import OperationKind
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.nodes.abilities import Abilities
 from fleet.model.request import InstanceRequest
 from fleet.services.audit.adopt import record_instance
 from fleet.services.base.calls import NodeScope

@@ -16,7 +16,7 @@ from fleet.api import batcher
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records.history import decisions
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NoSuch
 from fleet.model.request import InstanceRequest
 from fleet.placement.formats.record import encode_decision

@@ -9,9 +9,9 @@ from fleet.ledger.capacity import admission
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Postponed, SurvivalProof
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.base import batch_neighbours, neighbours, view_cache
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import Created

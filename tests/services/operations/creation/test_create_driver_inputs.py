@@ -9,12 +9,12 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
 from fleet.ledger.records.history import decisions
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.guest_info import GuestInfo
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.interfaces import interfaces_of
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.networks.interfaces import interfaces_of
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
 from tests.support.rigs.rig import Rig
 
 pytestmark = pytest.mark.system

@@ -7,7 +7,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
-from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
+from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.errors import NotFound
 from fleet.model.lifecycle import InstanceState
 from fleet.services.operations.creation.new_instance import NOT_MADE

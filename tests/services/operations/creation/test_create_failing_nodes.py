@@ -18,8 +18,8 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.lifecycle import InstanceState, OperationState
-from fleet.model.node import Scheduling
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import WorkResult
 from fleet.services.base.configuration import Configuration
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.engine import held_operation

@@ -14,11 +14,11 @@ from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hyp
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import instances, operations
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import InvalidRequest
-from fleet.model.gpu_report import ReportedUnit
-from fleet.model.operation import WorkResult
+from fleet.model.hardware.gpu_report import ReportedUnit
+from fleet.model.operations.operation import WorkResult
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions

@@ -9,7 +9,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.requests import group_turns
 from fleet.model.errors import Forbidden, GroupInProgress, NameTaken
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.placement.formats.record import encode_decision
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fleet.ledger.records.access import namespaces
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.services.operations.creation.create_group import create_group
 from fleet.services.scheduling import group_search
 from fleet.services.scheduling.place import Refusal

@@ -9,8 +9,8 @@ import pytest
 from fleet.hypervisor.simulated.state import read_state
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
-from fleet.model.sizes import Size
+from fleet.model.instances.sizes import Size
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.creation import fork as forking
 from fleet.services.operations.creation.create import Created

@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Conflict
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.model.request import Reason
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey

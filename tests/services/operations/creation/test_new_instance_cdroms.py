@@ -4,11 +4,11 @@ import pytest
 
 from fleet.ledger.records import images, instances
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
-from fleet.model.features import Feature
 from fleet.model.image import Firmware, ImageFormat
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.nodes.features import Feature
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch

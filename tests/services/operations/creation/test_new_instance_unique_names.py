@@ -7,9 +7,9 @@ import pytest
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
-from fleet.model.domain import Domain, DomainState
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import NameTaken
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.model.request import InstanceRequest
 from fleet.services.access.authentication import Caller
 from fleet.services.audit import domain_audit, ledger_rebuild

@@ -3,9 +3,9 @@
 import pytest
 
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.features import Feature
 from fleet.model.image import Firmware, ImageFormat
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.nodes.features import Feature
 from fleet.placement.explain.ruled_out import ruled_out
 from fleet.services.operations.changes.update import update_instance
 from tests.support.ledger.network_setup import offer, stored

@@ -11,11 +11,11 @@ from fleet.agent.drivers import IMAGES_FOLDER
 from fleet.ledger.capacity import gpus
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import events, images
-from fleet.model.gpu_report import CardHolder
-from fleet.model.hardware import HardwareOffer
+from fleet.model.hardware.gpu_report import CardHolder
+from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.operation import WorkResult
-from fleet.model.sample import SampleIn
+from fleet.model.nodes.sample import SampleIn
+from fleet.model.operations.operation import WorkResult
 from tests.support.hosts.measured_host import Host, install
 from tests.support.hosts.pci_bus import GPU, add_device
 from tests.support.placement.cell_offers import cell

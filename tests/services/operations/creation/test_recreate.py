@@ -11,14 +11,14 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.access import ceilings, namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict, NameTaken
-from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
 from fleet.model.image import Firmware
-from fleet.model.interfaces import interfaces_of, version_1_macs
+from fleet.model.instances.identity import cloud_init_id, earlier_cloud_init_id
+from fleet.model.instances.stored_request import without_fields
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.networks.interfaces import interfaces_of, version_1_macs
 from fleet.model.request import InstanceRequest
-from fleet.model.stored_request import without_fields
-from fleet.model.update import InstanceUpdate
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.services.disk_snapshots import guest_settings
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.fork import fork_request

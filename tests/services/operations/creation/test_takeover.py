@@ -10,7 +10,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.networks import addresses
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instance_queries import identities
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import AddressTaken, Conflict, InvalidRequest, NameTaken
 from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller

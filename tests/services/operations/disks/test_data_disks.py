@@ -14,9 +14,9 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.records import instances, operations
-from fleet.model.driver_errors import refused
-from fleet.model.operation import CHANGING_STEP
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
+from fleet.model.domains.driver_errors import refused
+from fleet.model.operations.operation import CHANGING_STEP
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.operations.disks.disk_requests import AddDisk, change_disk
 from tests.support.ledger import claim_setup, fleet_setup

@@ -12,8 +12,8 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.instances.sizes import GuestSizes
 from fleet.model.request import InstanceRequest, Reason
-from fleet.model.sizes import GuestSizes
 from fleet.services.operations.creation import wait_queue
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
 from fleet.services.scheduling import reschedule

@@ -12,9 +12,9 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.records import instances, operations
-from fleet.model.driver_errors import refused
-from fleet.model.resources import Amounts
-from fleet.model.supply import totals_of
+from fleet.model.capacity.resources import Amounts
+from fleet.model.capacity.supply import totals_of
+from fleet.model.domains.driver_errors import refused
 from tests.support.ledger import fleet_setup
 from tests.support.rigs.disk_setup import ARCHIVE, DATA, TwoNodes
 

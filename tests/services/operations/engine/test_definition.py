@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.model.board import BOARD_VERSION, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
+from fleet.model.domains.board import BOARD_VERSION, FIRST_BOARD_VERSION
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import WorkerSilent
-from fleet.model.guest_info import GuestInfo
 from fleet.services.operations.creation.recreate import recreate
 from fleet.services.operations.deletion.delete import delete_instance
 from tests.support.ledger.fleet_setup import execute

@@ -8,10 +8,10 @@ from fleet.api.routers.tasks import task_answer
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.task import Task
+from fleet.model.operations.operation import WorkResult
+from fleet.model.tasks.task import Task
 from fleet.services.monitoring import node_metrics
 from fleet.services.operations.engine.disk_waits import START_WAIT_SECONDS_MAX
 from fleet.services.operations.power.power import change_power

@@ -8,7 +8,7 @@ import pytest
 from fleet.agent.departures import DepartureWatch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import operations
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import WorkerSilent
 from fleet.services.operations.moves import departures
 from fleet.services.operations.moves.migration_requests import migrate_instance

@@ -9,11 +9,11 @@ import pytest
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.node import Scheduling
-from fleet.model.operation import WorkResult
+from fleet.model.nodes.node import Scheduling
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine import held_operation
 from fleet.services.operations.moves.migration_requests import migrate_instance

@@ -8,8 +8,8 @@ from fleet.api.routers.operations import OperationAnswer
 from fleet.api.routers.tasks import task_answer
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
 from fleet.services.operations.moves.finish_migration import finish
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.tasks import steps

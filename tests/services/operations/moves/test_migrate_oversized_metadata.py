@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.model import request
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.placement.formats.record import encode_decision
 from fleet.services.explaining.decisions import replay
 from tests.support.ledger import fleet_setup

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
-from fleet.model.guest_info import GuestInfo
-from fleet.model.operation import WorkResult
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.node import guests
 from tests.support.ledger import fleet_setup

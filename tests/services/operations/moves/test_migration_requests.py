@@ -17,10 +17,10 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.instances import InstanceChange
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.progress import ProgressReport
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.shape_capacity import capacity
 from fleet.services.operations.creation.create import create_instance

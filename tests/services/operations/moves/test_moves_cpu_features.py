@@ -3,8 +3,8 @@
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict
-from fleet.model.guest_info import GuestInfo
 from fleet.model.request import Reason
 from fleet.services.operations.node import guests
 from fleet.services.scheduling import reschedule

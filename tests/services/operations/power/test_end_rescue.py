@@ -6,7 +6,7 @@ from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.records import instances, operations
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.power import end_rescue
 from fleet.services.recovery.loss import wanted_state

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from fleet.ledger.records import events, operations
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
 from tests.support.rigs.api_load import LOST, StartApi

@@ -4,9 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine.cancel import cancel
 from tests.servers import wait_until
 from tests.support.ledger.fleet_setup import execute

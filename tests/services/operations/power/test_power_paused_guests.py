@@ -6,9 +6,9 @@ import pytest
 
 from fleet.agent import guests
 from fleet.ledger.records import instances
-from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.recovery.loss import wanted_state
 from tests.support.ledger.fleet_setup import rows

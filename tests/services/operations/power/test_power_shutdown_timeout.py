@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.records import events
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
-from fleet.model.update import InstanceUpdate
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation import fork
 from fleet.services.operations.power.power import change_power

@@ -8,9 +8,9 @@ from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import instances, operations
-from fleet.model.driver_errors import refused
+from fleet.model.capacity.supply import totals_of
+from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import Conflict
-from fleet.model.supply import totals_of
 from fleet.services.operations.engine.retry import retry
 from tests.support.ledger.fleet_setup import assert_exact
 from tests.support.ledger.quota_setup import set_quota, used

@@ -6,9 +6,9 @@ import pytest
 
 from fleet.agent.reporter import Reporter
 from fleet.ledger.records import operations
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import ApiUnavailable, Conflict
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power import restart

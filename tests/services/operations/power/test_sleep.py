@@ -8,7 +8,7 @@ import pytest
 from fleet.agent.guests import GuestWatcher
 from fleet.ledger.records import instances
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine.cancel import end_overdue
 from fleet.services.operations.power.power import change_power
 from tests.support.ledger.fleet_setup import execute

@@ -6,11 +6,11 @@ import pytest
 
 from fleet.ledger.records import events, images
 from fleet.ledger.records.access import namespaces
-from fleet.model.abilities import Abilities
 from fleet.model.errors import Conflict, InstanceProtected, InvalidRequest, NotFound
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.nodes.abilities import Abilities
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import create_instance

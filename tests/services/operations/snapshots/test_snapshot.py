@@ -8,7 +8,7 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.snapshots import snapshot_usage
-from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.services.audit.adopt import adopt

@@ -15,9 +15,9 @@ from fleet.disk_stream.sums import BLOCK_BYTES, SUM_BYTES, SumsWriter
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import Content, DiskSnapshot
+from fleet.model.base.units import GIB, MIB
 from fleet.model.errors import ApiUnavailable, Conflict, InvalidRequest
-from fleet.model.units import GIB, MIB
+from fleet.model.snapshots.disk_snapshot import Content, DiskSnapshot
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.pieces import PIECE_BYTES_MAX

@@ -7,8 +7,8 @@ import pytest
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.snapshots import coverage, snapshot_policies, snapshot_schedules
-from fleet.model.snapshot_policy import CLUSTER
-from fleet.model.update import InstanceUpdate
+from fleet.model.instances.update import InstanceUpdate
+from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.snapshots import snapshot_schedule
 from fleet.services.operations.snapshots.snapshot_policy import WINDOW_CLOSED, PolicySweep

@@ -4,11 +4,11 @@ import pytest
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import images, operations
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import InvalidRequest
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
-from fleet.model.update import InstanceUpdate
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.creation.create import Created, create_instance

@@ -9,7 +9,7 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import snapshot_usage
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
-from fleet.model.storage_pools import PoolSample
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.disks.disk_requests import AddDisk, RemoveDisk, UpdateDisk
 from fleet.services.operations.engine.cancel import cancel
@@ -130,7 +130,7 @@ def test_restore_in_doubt_keeps_its_disks_charged_and_can_be_repeated(site: Outa
 
 
 def test_restore_brings_no_disk_back_into_a_closed_pool(site: Outage, uuid: str, monkeypatch) -> None:
-    monkeypatch.setattr("fleet.model.closed_pools.SYSTEM", "another")  # the rig has no tenant
+    monkeypatch.setattr("fleet.model.storage.closed_pools.SYSTEM", "another")  # the rig has no tenant
     change(site, uuid, RemoveDisk("logs"))
     cluster_config.store(site.db, "POOLS_CLOSED_TO_TENANTS", "default,bulk")
     site.context.configuration.forget()

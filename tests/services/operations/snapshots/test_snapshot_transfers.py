@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 from fleet.ledger.records import operations
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from fleet.services.access.authentication import Caller
 from fleet.services.inventory import nodes
 from fleet.services.operations.snapshots.restore import restore_instance

@@ -5,8 +5,8 @@ from dataclasses import fields
 import pytest
 
 from fleet.api.routers.operations import OperationAnswer
-from fleet.model.operation import OperationView
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.progress import ProgressReport
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from fleet.cli import app
 from fleet.client import Client
-from fleet.model.siblings import APART
+from fleet.model.scheduling.siblings import APART
 
 
 @pytest.mark.parametrize("constraint", [APART, "placement.node n1"])

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.cli.guest_import import packed
 from fleet.cli.guest_import.source_guest import BadGuest, PackedFile, SourceGuest
-from fleet.model.units import MIB
+from fleet.model.base.units import MIB
 from tests.support.guests.descriptions import OVF, archive_of, changed, read, refusal, root_problem
 
 DISK = b"boot" * 1000 + bytes(3 * MIB)

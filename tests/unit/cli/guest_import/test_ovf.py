@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.guest_import.source_guest import BlankDisk, DiskFile, GuestCard, GuestDisk
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from tests.support.guests.descriptions import OVF, changed, read, refusal, root_problem
 
 SYSTEM = OVF[OVF.index("<VirtualSystem") : OVF.index("</Envelope>")]

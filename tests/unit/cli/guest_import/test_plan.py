@@ -7,8 +7,8 @@ import pytest
 from fleet.cli.guest_import.plan import CARD_NAME_WARNING, TPM_WARNING, Choices, ImportPlan, plan_import
 from fleet.cli.guest_import.source_guest import BlankDisk, DiskFile, GuestCard, GuestDisk, SourceGuest, Unavailable
 from fleet.cli.outcome import Misused
+from fleet.model.base.units import GIB
 from fleet.model.request import NOTES_CHARACTERS_MAX, InstanceRequest
-from fleet.model.units import GIB
 
 FILE = DiskFile(Path("disk.raw"))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.guest_import.source_guest import DiskFile, GuestCard, Unavailable
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from tests.support.guests.descriptions import PROXMOX, changed, read, refusal, root_problem
 
 

@@ -16,10 +16,10 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.hypervisor.simulated.faults import FaultPlan
-from fleet.model.config_value import ConfigError
-from fleet.model.domain import Domain, DomainState, MigrationEndpoint, sum_domains
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.config.config_value import ConfigError
+from fleet.model.domains.domain import Domain, DomainState, MigrationEndpoint, sum_domains
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 
 START_SECONDS_MAX = 120
 """A process is started afresh, never forked: other tests leave threads behind, which a fork would not have."""

@@ -18,13 +18,13 @@ from fleet.measure.hardware.load import CpuLoad
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
 from fleet.measure.hardware.suggestion import inventory_lines
 from fleet.measure.sample import measure
-from fleet.model.cpu_list import parse_cpu_list
-from fleet.model.device_file import parse_device_file
-from fleet.model.domain import Domain, DomainState
-from fleet.model.findings import Verdict
-from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, PagePool, PciDevice
-from fleet.model.load import NodeUse
-from fleet.model.sample import HUGE_PAGES_MB
+from fleet.model.domains.domain import Domain, DomainState
+from fleet.model.hardware.cpu_list import parse_cpu_list
+from fleet.model.hardware.device_file import parse_device_file
+from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, PagePool, PciDevice
+from fleet.model.nodes.findings import Verdict
+from fleet.model.nodes.load import NodeUse
+from fleet.model.nodes.sample import HUGE_PAGES_MB
 from fleet.sysfs.topology import read_pages
 from tests.support.hosts.recorded_machine import RESERVED, RecordedMachine
 from tests.support.hosts.sysfs_tree import SysfsTree

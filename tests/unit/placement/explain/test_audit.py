@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fleet.model.decision import Decision
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, schedule_events
 from fleet.placement.formats.record import decode_decision, encode_decision

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.gpu_report import UNITS_MAX
-from fleet.model.labels import LABELS_MAX
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.hardware.gpu_report import UNITS_MAX
 from fleet.model.request import parse_placement_request
+from fleet.model.scheduling.labels import LABELS_MAX
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain import counterfactuals, rehearsal
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies

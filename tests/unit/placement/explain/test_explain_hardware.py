@@ -2,8 +2,8 @@
 
 import pytest
 
+from fleet.model.capacity.stock import Stock
 from fleet.model.request import parse_placement_request
-from fleet.model.stock import Stock
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.formats import record

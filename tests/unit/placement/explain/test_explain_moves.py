@@ -1,6 +1,6 @@
 """What a refused move says, and where a create with an image goes, in a fleet of real and simulated nodes."""
 
-from fleet.model.walk_outcome import WalkOutcome
+from fleet.model.scheduling.walk_outcome import WalkOutcome
 from fleet.placement.choice import as_tried, choose
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from fleet.model.node import Offer
+from fleet.model.nodes.node import Offer
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import COLUMN_MAX, LEDGER, UNKNOWN, UNLIMITED
 from fleet.placement.formats import record

@@ -9,7 +9,7 @@ from uuid import UUID
 import numpy as np
 import pytest
 
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from fleet.placement.instances import InstanceIndex, InstanceRecord

@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 
-from fleet.model.instance_group import GroupRequest
+from fleet.model.instances.instance_group import GroupRequest
 from fleet.model.request import PlacementRequest
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.rehearsal import Scenario

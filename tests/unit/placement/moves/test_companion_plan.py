@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from fleet.model.resources import Amounts
+from fleet.model.capacity.resources import Amounts
 from fleet.placement.explain.what_if import with_figures
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.moves.companion_plan import DEAD_ENDS_MAX, Member, Stuck, plan_companions

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
+from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import InstanceRequest
 from fleet.placement.moves.companions import find_companions
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
+from fleet.model.hardware.gpu_inventory import GpuDevice, GpuInventory, MigInstance
 from fleet.placement.moves.loss import failure_domains, foresee
 from tests.support.placement.move_planning import World, request_for
 from tests.support.placement.surviving import destinations_of

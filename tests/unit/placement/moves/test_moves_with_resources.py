@@ -1,6 +1,6 @@
 """The planners add up what several moves take of a custom resource."""
 
-from fleet.model.supply import Supply
+from fleet.model.capacity.supply import Supply
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from tests.support.placement.move_planning import World, request_for

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.node import NodeAbilities
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.nodes.node import NodeAbilities
 from fleet.placement.moves.receivers import Way, receivers, surviving_pools
 
 REAL = NodeAbilities(

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.model.load import GuestLoad, NodeLoad
+from fleet.model.nodes.load import GuestLoad, NodeLoad
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.moves.relief import Obstacle, ReliefPlanner, rest_seconds

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from fleet.model.cluster_config import ClusterConfig
-from fleet.model.load import GuestLoad, NodeLoad
-from fleet.model.sample import SPINDLES_BUSY
+from fleet.model.config.cluster_config import ClusterConfig
+from fleet.model.nodes.load import GuestLoad, NodeLoad
+from fleet.model.nodes.sample import SPINDLES_BUSY
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance

@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from fleet.model.decision import Decision
 from fleet.model.errors import InvariantViolation
+from fleet.model.scheduling.decision import Decision
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery

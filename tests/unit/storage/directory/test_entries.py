@@ -5,8 +5,8 @@ from uuid import UUID
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.leftovers import PoolEntry
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.storage.leftovers import PoolEntry
 from fleet.storage.directory import entries as pool_entries
 from fleet.storage.files import rename_durably
 from fleet.storage.markers import Markers

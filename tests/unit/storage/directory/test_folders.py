@@ -15,10 +15,10 @@ import pytest
 
 from fleet.measure import pools as meter_module
 from fleet.measure.pools import PoolMeter
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.machine_config import NodeKeys
-from fleet.model.pool_setting import parse_pools
-from fleet.model.storage_pools import PoolSample
+from fleet.model.config.machine_config import NodeKeys
+from fleet.model.domains.driver_errors import StorageOffline
+from fleet.model.storage.pool_setting import parse_pools
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.directory import folders as pool_folders
 from fleet.storage.directory import marking as pool_marking
 from fleet.storage.directory.folders import MARKER_FILE, PoolMarker

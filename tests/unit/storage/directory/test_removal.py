@@ -6,7 +6,7 @@ import os
 import pytest
 
 from fleet.model.disks import ROOT
-from fleet.model.leftovers import ASIDE_ORIGINS, LeftoverOrigin
+from fleet.model.storage.leftovers import ASIDE_ORIGINS, LeftoverOrigin
 from fleet.storage.directory import entries
 from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.stale_copy import StaleCopy

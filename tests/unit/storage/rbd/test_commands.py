@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError, raise_if_cancelled
+from fleet.model.domains.driver_errors import HypervisorError, raise_if_cancelled
 from fleet.storage.rbd.commands import Ceph
 
 KEY = "AQ" + "x" * 36 + "=="

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.rbd import entries
 from fleet.storage.rbd.images import ImageInfo
 

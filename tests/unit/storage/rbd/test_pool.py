@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT
-from fleet.model.findings import Verdict
-from fleet.model.storage_pools import PoolSample
-from fleet.model.units import GIB
+from fleet.model.nodes.findings import Verdict
+from fleet.model.storage.storage_pools import PoolSample
 from fleet.storage.pool import NotMarked
 from fleet.storage.rbd import pool as rbd_pool
 from fleet.storage.rbd import space

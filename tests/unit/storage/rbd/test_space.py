@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.space import GuestsShare, space_of
 

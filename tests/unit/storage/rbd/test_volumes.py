@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT, Disk
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage import listings
 from fleet.storage.home import VARIABLES
 from fleet.storage.listings import shared_listings

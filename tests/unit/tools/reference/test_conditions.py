@@ -4,7 +4,7 @@ from pathlib import Path
 
 import yaml
 
-from fleet.model.condition import TRAITS, ConditionKind
+from fleet.model.conditions.condition import TRAITS, ConditionKind
 from tools.reference.conditions import COMMAND, GENERAL_ALERT, page
 
 ROOT = Path(__file__).parents[4]

@@ -9,7 +9,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[5] / "src"))
 
 # fleet need not be installed on the controller.
-from fleet.model.network import NetworkKind, parse_networks
+from fleet.model.networks.network import NetworkKind, parse_networks
 
 INSTALLED = "NODE_NETWORKS="
 

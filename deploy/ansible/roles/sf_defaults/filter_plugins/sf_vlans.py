@@ -10,7 +10,7 @@ from typing import TypedDict
 sys.path.insert(0, str(Path(__file__).resolve().parents[5] / "src"))
 
 # fleet need not be installed on the controller.
-from fleet.model.network import NetworkKind, parse_networks
+from fleet.model.networks.network import NetworkKind, parse_networks
 
 ID_MAX = 4094
 # Linux allows 15 characters, and an id takes up to five of them.

@@ -29,8 +29,8 @@ from uuid import uuid4
 
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.image import Firmware
 from fleet.storage.files import is_present, make_folder, sync_folder

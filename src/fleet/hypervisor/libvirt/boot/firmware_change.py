@@ -24,10 +24,10 @@ from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.hypervisor.libvirt.xml.firmware import firmware_in, has_own_secure_boot, put_firmware
 from fleet.model.disks import ROOT
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
+from fleet.model.domains.secure_boot import UNCHECKED_KERNEL
 from fleet.model.guest_devices import GuestFirmware
-from fleet.model.secure_boot import UNCHECKED_KERNEL
 from fleet.storage.formats.uefi import first_variables
 from fleet.storage.guests import GuestStorage
 

@@ -20,7 +20,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.xml.virtual_hardware import cdrom_in, drive_alias, drive_in
-from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.domains.driver_errors import HypervisorError, refused
 
 # libvirt counts the boot order from 1, which is the disk.
 BEFORE_DISK: Final = 0

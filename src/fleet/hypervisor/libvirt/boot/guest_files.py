@@ -19,12 +19,12 @@ from fleet.hypervisor.libvirt.boot.vendor_data import vendor_data
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import file_errors, refused
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import file_errors, refused
 from fleet.model.guest import user_data_digest
-from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
-from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
-from fleet.model.progress import Progress, no_progress
+from fleet.model.instances.identity import cloud_init_id, earlier_cloud_init_id
+from fleet.model.networks.interfaces import PORTABLE_SEED_VERSION, Interface
+from fleet.model.operations.progress import Progress, no_progress
 from fleet.storage.files import is_present
 from fleet.storage.home import GuestHome
 from fleet.storage.pool import GuestVolumes

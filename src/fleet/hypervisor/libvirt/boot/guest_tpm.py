@@ -43,10 +43,10 @@ from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, metadata_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, manufacturing_xml
-from fleet.model.domain import Domain
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import HypervisorError, refused, unfit_request
-from fleet.model.tpm import MISSING_TPM, TpmTrouble
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import HypervisorError, refused, unfit_request
+from fleet.model.domains.tpm import MISSING_TPM, TpmTrouble
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes
 from fleet.telemetry import get_logger, logged_errors

@@ -24,7 +24,7 @@ from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import StorageOffline, file_errors
+from fleet.model.domains.driver_errors import StorageOffline, file_errors
 from fleet.storage.files import sync_folder
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES

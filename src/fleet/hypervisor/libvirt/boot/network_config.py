@@ -5,9 +5,9 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
-from fleet.model.address_range import version_of
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, version_1_macs
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.networks.address_range import version_of
+from fleet.model.networks.interfaces import PORTABLE_SEED_VERSION, Interface, version_1_macs
 
 METRIC_STEP: Final = 100  # netplan's metric for routes from DHCP
 GATEWAY6_METRIC: Final = 1024  # the kernel's default
@@ -21,7 +21,7 @@ def macs_of(spec: DomainSpec) -> list[str]:
 
 
 def seed_version(spec: DomainSpec) -> int:
-    """See `model/interfaces.py`."""
+    """See `model/networks/interfaces.py`."""
     if not spec.interfaces:
         return 1
     if has_slots(spec.interfaces):

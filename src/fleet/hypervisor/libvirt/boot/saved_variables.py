@@ -18,7 +18,7 @@ from typing import Final
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables, version_of, write_variables
 from fleet.hypervisor.libvirt.boot.state_files import read_state, read_tpm_copy, unpack_state, write_tpm_copy
-from fleet.model.driver_errors import file_errors
+from fleet.model.domains.driver_errors import file_errors
 from fleet.storage.files import is_present
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.guests import GuestStorage

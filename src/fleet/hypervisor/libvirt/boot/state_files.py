@@ -6,7 +6,7 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
-from fleet.model.driver_errors import file_errors, refused
+from fleet.model.domains.driver_errors import file_errors, refused
 from fleet.storage.files import fresh, is_present, make_folder, rename_durably
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.home import TPM_STATE

@@ -8,8 +8,8 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.tpm import manufacturing_xml
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.findings import Finding, Verdict
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.nodes.findings import Finding, Verdict
 
 MAKE_SECONDS: Final = 120.0
 

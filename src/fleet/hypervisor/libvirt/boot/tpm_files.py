@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from fleet.hypervisor.libvirt.boot.tpm_folder import TpmFolder
 from fleet.hypervisor.libvirt.boot.tpm_helper import TpmHelper
 from fleet.hypervisor.libvirt.managed_save import save_folder
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 
 # The same request would fail again. swtpm ends shortly after its guest, and systemd restarts the helper.
 _LASTING: Final = {errno.EINVAL, errno.EFBIG, errno.EPERM, errno.EACCES, errno.ELOOP, errno.ENOTDIR}

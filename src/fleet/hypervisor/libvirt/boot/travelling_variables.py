@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.hypervisor.libvirt.boot.firmware import UefiFirmware, read_variables, require_layout, write_variables
-from fleet.model.driver_errors import file_errors, refused
+from fleet.model.domains.driver_errors import file_errors, refused
 from fleet.storage.firmware_state import PACKED_VARIABLES_BYTES_MAX
 
 VARIABLES_BYTES_MAX: Final = 64 * 1024**2  # the flash of arm64

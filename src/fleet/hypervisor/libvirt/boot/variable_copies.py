@@ -27,8 +27,8 @@ from fleet.hypervisor.libvirt.boot.variable_watch import WatchedFile
 from fleet.hypervisor.libvirt.connection import CALL_SECONDS, LibvirtConnection
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
-from fleet.model.domain import Domain
-from fleet.model.driver_errors import HypervisorError, StorageOffline, file_errors
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline, file_errors
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES
 from fleet.storage.pool import GuestVolumes

@@ -17,7 +17,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.hypervisor.libvirt.xml.elements import add
-from fleet.model.driver_errors import StorageOffline, unfit_request
+from fleet.model.domains.driver_errors import StorageOffline, unfit_request
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import VARIABLES

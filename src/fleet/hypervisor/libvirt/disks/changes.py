@@ -36,9 +36,9 @@ from fleet.hypervisor.libvirt.xml.elements import find_or_add, metadata_of, remo
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus, carrier_xml
 from fleet.hypervisor.libvirt.xml.rate_limits import limit_disk, limits_in
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable, tune_disk, uses_io_thread
+from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import file_errors, refused
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import file_errors, refused
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes
 

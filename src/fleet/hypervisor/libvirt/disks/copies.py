@@ -19,9 +19,9 @@ from fleet.hypervisor.libvirt.guest.pause import end_all_pauses
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.model.disks import ROOT, Disk
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
-from fleet.model.progress import Cancelled, Progress
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
+from fleet.model.operations.progress import Cancelled, Progress
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pool import GuestVolumes

@@ -12,8 +12,8 @@ from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.model.disks import ROOT, Disk, pools_with_files
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled
-from fleet.model.progress import Cancelled, never
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled
+from fleet.model.operations.progress import Cancelled, never
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
 

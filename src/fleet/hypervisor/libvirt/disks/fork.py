@@ -27,8 +27,8 @@ from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, 
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, volume_element
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.model.domains.driver_errors import HypervisorError, file_errors, raise_if_cancelled, refused
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
 from fleet.storage.pool import Clone, GuestVolumes

@@ -13,9 +13,9 @@ from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.file_users import FileUsers
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.driver_errors import HypervisorError, StorageOffline, file_errors, refused
-from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolEntry, PoolPage, is_note
-from fleet.model.operation_params import Displacement
+from fleet.model.domains.driver_errors import HypervisorError, StorageOffline, file_errors, refused
+from fleet.model.operations.operation_params import Displacement
+from fleet.model.storage.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolEntry, PoolPage, is_note
 from fleet.storage import kept_disks
 from fleet.storage.file_locks import require_unlocked
 from fleet.storage.footprints import CHANGED, require_unchanged

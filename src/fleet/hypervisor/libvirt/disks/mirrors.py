@@ -6,8 +6,8 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.xml.disks import location_in
-from fleet.model.driver_errors import Fault, HypervisorError
-from fleet.model.progress import ProgressReport
+from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.operations.progress import ProgressReport
 
 CAUGHT_UP: Final = ProgressReport("copying the disk", 100)
 

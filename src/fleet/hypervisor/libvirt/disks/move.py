@@ -57,9 +57,9 @@ from fleet.hypervisor.libvirt.xml.disks import (
     set_volume,
 )
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
-from fleet.model.disk_move import SwitchSigns
+from fleet.model.base.units import GIB
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import (
+from fleet.model.domains.driver_errors import (
     Fault,
     HypervisorError,
     StorageOffline,
@@ -68,8 +68,8 @@ from fleet.model.driver_errors import (
     refused,
     unfit_request,
 )
-from fleet.model.progress import ProgressReport
-from fleet.model.units import GIB
+from fleet.model.operations.progress import ProgressReport
+from fleet.model.storage.disk_move import SwitchSigns
 from fleet.storage import switch_signs
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import TPM_STATE

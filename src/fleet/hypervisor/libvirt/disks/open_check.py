@@ -4,7 +4,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.storage.volume import Volume
 
 OPEN_SECONDS: Final = 120.0

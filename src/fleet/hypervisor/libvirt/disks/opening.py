@@ -18,7 +18,7 @@ from typing import Any
 
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, with_network_access
 from fleet.hypervisor.libvirt.xml.domain import read_definition
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
 

@@ -13,7 +13,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disks_in, set_direct_io
-from fleet.model.driver_errors import unfit_request
+from fleet.model.domains.driver_errors import unfit_request
 from fleet.storage.guests import GuestStorage
 
 READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed

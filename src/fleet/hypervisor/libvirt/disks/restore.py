@@ -42,9 +42,9 @@ from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, Define
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.hypervisor.libvirt.xml.firmware import UefiFiles
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
+from fleet.model.operations.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.firmware_state import FirmwareState, has_header
 from fleet.storage.guests import GuestStorage
 from fleet.storage.home import TPM_STATE, VARIABLES

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
+from fleet.model.base.units import GIB
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.driver_errors import StorageOffline
-from fleet.model.units import GIB
+from fleet.model.domains.driver_errors import StorageOffline
 from fleet.storage.guests import GuestStorage
 from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.volume import Volume

@@ -35,9 +35,16 @@ from fleet.hypervisor.libvirt.guest import full_pool
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.disks import Disk
-from fleet.model.domain import Domain
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
-from fleet.model.progress import Cancelled
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.driver_errors import (
+    Fault,
+    HypervisorError,
+    file_errors,
+    raise_if_cancelled,
+    refused,
+    unfit_request,
+)
+from fleet.model.operations.progress import Cancelled
 from fleet.storage.files import free_bytes, require_room
 from fleet.storage.firmware_state import FirmwareState
 from fleet.storage.transit import TransitFolders

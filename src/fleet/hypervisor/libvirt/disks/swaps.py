@@ -15,7 +15,7 @@ from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, s
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.hypervisor.libvirt.xml.firmware import mark_own_firmware, put_smm
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.storage.guests import GuestStorage
 from fleet.storage.markers import marker_key
 from fleet.storage.pool import STAGING_PREFIX

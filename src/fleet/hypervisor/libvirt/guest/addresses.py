@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.xml.domain import read_definition
-from fleet.model.driver_errors import refused
-from fleet.model.guest_info import GuestInfo
-from fleet.model.network import NetworkKind
+from fleet.model.domains.driver_errors import refused
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.networks.network import NetworkKind
 
 AGENT_SECONDS: Final = 2
 ADDRESSES_MAX: Final = 16  # of one interface

@@ -12,8 +12,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.model.console_log import ConsolePart
-from fleet.model.driver_errors import file_errors
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.domains.driver_errors import file_errors
 from fleet.storage.home import CONSOLE_LOG
 
 FILES: Final = (CONSOLE_LOG, *(f"{CONSOLE_LOG}.{number}" for number in range(3)))  # newest first

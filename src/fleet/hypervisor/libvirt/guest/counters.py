@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any, Final
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.load import GuestCounters
+from fleet.model.domains.driver_errors import HypervisorError
+from fleet.model.nodes.load import GuestCounters
 
 READ_SECONDS: Final = 3.0  # the node's sample waits for it
 ALL_DISKS: Final = ""  # libvirt then answers with the sums

@@ -15,7 +15,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 from fleet.telemetry import get_logger
 from fleet.time_limit import in_thread
 

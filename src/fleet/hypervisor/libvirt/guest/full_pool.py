@@ -11,7 +11,7 @@ from fleet.hypervisor.libvirt.disks.mirrors import mirrors_of
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.power import GUEST_SECONDS
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 from fleet.storage.files import free_bytes
 from fleet.time_limit import TimeLimit
 

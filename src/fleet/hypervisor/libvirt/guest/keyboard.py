@@ -18,9 +18,9 @@ from fleet.hypervisor.contract import Keyboard
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.guest.screen import require_no_transfer
 from fleet.hypervisor.libvirt.xml.display import has_display
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import HypervisorError, refused
-from fleet.model.keyboard import KeyPress
+from fleet.model.console.display import NoScreen
+from fleet.model.console.keyboard import KeyPress
+from fleet.model.domains.driver_errors import HypervisorError, refused
 
 OPEN_SECONDS: Final = 4.0
 HOLD_MS: Final = 10  # QEMU waits this long after each key has gone down or up

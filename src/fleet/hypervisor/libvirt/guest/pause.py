@@ -14,7 +14,7 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import in_thread
 

@@ -6,9 +6,9 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
 from fleet.hypervisor.libvirt.xml.display import can_take_vnc, has_display, vnc_index
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import refused
-from fleet.model.screen_limits import OPEN_SCREEN_SECONDS
+from fleet.model.console.display import NoScreen
+from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
+from fleet.model.domains.driver_errors import refused
 
 
 def open_screen(link: LibvirtConnection, uuid: str) -> socket.socket | NoScreen:

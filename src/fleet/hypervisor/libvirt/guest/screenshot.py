@@ -8,9 +8,9 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane
-from fleet.model.display import NoScreen
-from fleet.model.driver_errors import refused
-from fleet.model.screen_limits import PNG_SIGNATURE, SCREENSHOT_BYTES_MAX, SCREENSHOT_SECONDS
+from fleet.model.console.display import NoScreen
+from fleet.model.console.screen_limits import PNG_SIGNATURE, SCREENSHOT_BYTES_MAX, SCREENSHOT_SECONDS
+from fleet.model.domains.driver_errors import refused
 
 READ_BYTES: Final = 256 * 1024
 PICTURE_BYTES_MAX: Final = 64 * 1024**2  # a PPM of 5120 x 2880 has 42 MiB

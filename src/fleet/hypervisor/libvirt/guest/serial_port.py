@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import SerialPort
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
-from fleet.model.driver_errors import Fault, HypervisorError, refused
+from fleet.model.domains.driver_errors import Fault, HypervisorError, refused
 
 OPEN_SECONDS: Final = 10.0
 READ_BYTES_MAX: Final = 256 * 1024

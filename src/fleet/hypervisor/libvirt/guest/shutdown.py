@@ -20,7 +20,7 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.domain_states import domain_state
 from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
 from fleet.hypervisor.libvirt.guest.freeze import has_connected_agent
-from fleet.model.domain import DomainState
+from fleet.model.domains.domain import DomainState
 
 PATIENCE_SECONDS_MAX: Final = 15.0
 ASK_AGAIN_SECONDS: Final = 30.0

@@ -19,11 +19,11 @@ from fleet.hypervisor.libvirt.xml import device_ports
 from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.domain import read_definition, set_next_size
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, Gpus, put_hardware, with_hardware
-from fleet.model.domain import Domain
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
-from fleet.model.gpu_report import pci_address
-from fleet.model.sizes import Size
+from fleet.model.domains.domain import Domain
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.hardware.gpu_report import pci_address
+from fleet.model.instances.sizes import Size
 from fleet.sysfs.pci import read_function
 
 UNREADABLE: Final = "the host's hardware cannot be read"

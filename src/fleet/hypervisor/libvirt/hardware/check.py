@@ -4,9 +4,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from fleet import sysfs
 from fleet.hypervisor.libvirt.hardware.passthrough import IOMMU_REMEDY, host_devices_beside
-from fleet.model.cpu_list import cpu_list_text
-from fleet.model.domain import Domain
-from fleet.model.hardware import Assignment, PciDevice
+from fleet.model.domains.domain import Domain
+from fleet.model.hardware.cpu_list import cpu_list_text
+from fleet.model.hardware.hardware import Assignment, PciDevice
 from fleet.sysfs.host_use import read_host_uses
 from fleet.sysfs.pci import read_bus, read_function, renumbered
 from fleet.sysfs.topology import cpus_of, read_cells, read_pages

@@ -25,9 +25,9 @@ from fleet.hypervisor.libvirt.xml.hardware import (
     CONFINED_TAG,
     SharedCpus,
 )
-from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors
-from fleet.model.hardware import NO_HARDWARE, Assignment
+from fleet.model.domains.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.hardware.cpu_list import cpu_list_text, parse_cpu_list
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.sysfs.files import entries_of, text_of
 from fleet.sysfs.topology import cpus_of, read_cells, read_online_cpus
 from fleet.telemetry import get_logger, logged_errors

@@ -1,11 +1,13 @@
-"""Reads the CPU features of a node and of its guests, for `model/cpu_features.py`. libvirt knows them only on x86."""
+"""Reads the CPU features of a node and of its guests, for `model/domains/cpu_features.py`. libvirt
+knows them only on x86.
+"""
 
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.host import TEST, Host
-from fleet.model.cpu_features import EMULATED, KVM
+from fleet.model.domains.cpu_features import EMULATED, KVM
 
 PLAIN_MODEL: Final = "qemu64"  # every x86 host can run it
 CACHED_MAX: Final = 256

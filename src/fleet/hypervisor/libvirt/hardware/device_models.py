@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.guest_devices import ZONES
-from fleet.model.features import Feature
+from fleet.model.nodes.features import Feature
 from fleet.telemetry import get_logger
 
 LIST_SECONDS: Final = 30

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from fleet import sysfs
 from fleet.hypervisor.libvirt.xml.hardware import Gpus
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.gpu_report import CardHolder, pci_address
-from fleet.model.hardware import PciDevice
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.hardware.gpu_report import CardHolder, pci_address
+from fleet.model.hardware.hardware import PciDevice
 from fleet.sysfs.files import entries_of
 from fleet.sysfs.pci import DEVICES, HARMLESS_DRIVERS, PciFunction, read_function
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 from xml.etree import ElementTree as ET
 
-from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.networks.network import NetworkKind, NodeNetwork
 
 
 class _Segment(NamedTuple):

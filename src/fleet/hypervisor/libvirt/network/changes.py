@@ -32,11 +32,11 @@ from fleet.hypervisor.libvirt.xml.interfaces import (
 )
 from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.hypervisor.libvirt.xml.revision import revision_in
-from fleet.model.domain import DomainRecord
-from fleet.model.driver_errors import file_errors, refused
-from fleet.model.identity import cloud_init_id, earlier_cloud_init_id
-from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface, interfaces_of
-from fleet.model.network import NodeNetwork
+from fleet.model.domains.domain import DomainRecord
+from fleet.model.domains.driver_errors import file_errors, refused
+from fleet.model.instances.identity import cloud_init_id, earlier_cloud_init_id
+from fleet.model.networks.interfaces import PORTABLE_SEED_VERSION, Interface, interfaces_of
+from fleet.model.networks.network import NodeNetwork
 from fleet.model.virtual_hardware import VirtualHardware
 from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger

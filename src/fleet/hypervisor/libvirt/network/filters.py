@@ -12,8 +12,8 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.hypervisor.libvirt.xml.filters import FILTERS, filter_xml, put_filter
 from fleet.hypervisor.libvirt.xml.interfaces import by_mac, seed_version_in
-from fleet.model.interfaces import has_filter, interfaces_of
-from fleet.model.stored_request import StoredRequest
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.networks.interfaces import has_filter, interfaces_of
 
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/sbin:/sbin"
 

@@ -6,7 +6,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.elements import add, remove
 from fleet.hypervisor.libvirt.xml.hardware import pci_addresses_in
-from fleet.model.units import GIB
+from fleet.model.base.units import GIB
 
 SINCE_LIBVIRT: Final = 8_007_000
 DEFAULT_BYTES: Final = 2**40

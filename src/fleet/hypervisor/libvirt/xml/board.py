@@ -1,4 +1,4 @@
-"""What only newer guests have (`model/board.py`): one socket, and a generation id.
+"""What only newer guests have (`model/domains/board.py`): one socket, and a generation id.
 
 Only the live definition has the topology. Each start derives it from the vCPUs, so a resize need not maintain it.
 """
@@ -12,7 +12,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import hardware_in
-from fleet.model.board import BOARD_VERSION, FIRST_BOARD_VERSION
+from fleet.model.domains.board import BOARD_VERSION, FIRST_BOARD_VERSION
 
 _VERSION: Final = "board_version"  # in the metadata
 

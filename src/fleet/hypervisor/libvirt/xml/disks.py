@@ -16,7 +16,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.rate_limits import put_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json, with_root
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.storage.volume import Volume
 
 ROOT_TARGET: Final = "vda"

@@ -45,15 +45,15 @@ from fleet.hypervisor.libvirt.xml.revision import EXACT_REVISION, revision_in
 from fleet.hypervisor.libvirt.xml.tpm import TPM_MARK, has_tpm
 from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.hypervisor.libvirt.xml.virtual_hardware import CdromFiles, put_virtual_hardware
-from fleet.model.board import BOARD_VERSION
-from fleet.model.domain import Domain, DomainRecord, DomainState
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
-from fleet.model.interfaces import Interface
-from fleet.model.network import NetworkKind, NodeNetwork
-from fleet.model.rescue import FREE_GB, Rescue
-from fleet.model.sizes import MEMORY_STEP_MB, Size
-from fleet.model.stored_request import StoredRequest
+from fleet.model.domains.board import BOARD_VERSION
+from fleet.model.domains.domain import Domain, DomainRecord, DomainState
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
+from fleet.model.instances.sizes import MEMORY_STEP_MB, Size
+from fleet.model.instances.stored_request import StoredRequest
+from fleet.model.networks.interfaces import Interface
+from fleet.model.networks.network import NetworkKind, NodeNetwork
+from fleet.model.power.rescue import FREE_GB, Rescue
 
 STATS_SECONDS: Final = 10
 RESCUE_MARK: Final = "rescue"  # in the metadata of a live definition

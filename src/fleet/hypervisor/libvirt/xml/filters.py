@@ -6,8 +6,8 @@ from uuid import NAMESPACE_URL, uuid5
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, remove
-from fleet.model.fixed_addresses import without_prefix
-from fleet.model.interfaces import PORTABLE_SEED_VERSION, Interface
+from fleet.model.networks.fixed_addresses import without_prefix
+from fleet.model.networks.interfaces import PORTABLE_SEED_VERSION, Interface
 
 # Guests take these names to other nodes, so changed rules need new names.
 WITHOUT_IPV6: Final = "fleet-ipv4-1"

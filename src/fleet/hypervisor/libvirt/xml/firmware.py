@@ -6,7 +6,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.model.guest_devices import GuestFirmware
 
 _SECURE_MARK: Final = "secure_boot"  # in the metadata

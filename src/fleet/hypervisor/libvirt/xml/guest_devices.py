@@ -14,7 +14,7 @@ from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.board import put_newest_board
 from fleet.hypervisor.libvirt.xml.disk_bus import put_disk_bus
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.model.guest_devices import GuestOs, NicModel
 from fleet.model.virtual_hardware import DEFAULT_VIRTUAL_HARDWARE, UTC_CLOCK, VirtualHardware
 

@@ -15,8 +15,8 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.xml import device_ports
 from fleet.hypervisor.libvirt.xml.elements import add, find_or_add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.tpm import put_tpm
-from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
-from fleet.model.hardware import NO_HARDWARE, Assignment, PciDevice
+from fleet.model.hardware.cpu_list import cpu_list_text, parse_cpu_list
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment, PciDevice
 
 # This element says that a guest's CPU set is fleet's. libvirt replaces the metadata of one namespace at a time, so it
 # can be set while an operation rewrites the other metadata.

@@ -9,8 +9,8 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.libvirt.xml.elements import add, remove
 from fleet.hypervisor.libvirt.xml.filters import put_filter
 from fleet.model.guest_devices import NicModel
-from fleet.model.interfaces import Interface
-from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.networks.interfaces import Interface
+from fleet.model.networks.network import NetworkKind, NodeNetwork
 
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}

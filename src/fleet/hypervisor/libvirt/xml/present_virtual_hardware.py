@@ -1,4 +1,4 @@
-"""Reading the virtual hardware that a domain has (`model/present_virtual_hardware.py`) from its XML."""
+"""Reading the virtual hardware that a domain has (`model/domains/present_virtual_hardware.py`) from its XML."""
 
 from typing import Any
 from xml.etree import ElementTree as ET

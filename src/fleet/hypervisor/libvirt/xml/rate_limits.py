@@ -6,8 +6,8 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
+from fleet.model.base.units import MIB
 from fleet.model.rate_limits import RateLimits
-from fleet.model.units import MIB
 
 DISK_GROUP: Final = "fleet"  # its disks share one budget, so that a further disk adds nothing
 # By default the inbound queue waits for a timer after each packet, so a busy host stays far below the rate. A burst

@@ -12,9 +12,9 @@ from fleet.hypervisor.libvirt.xml.firmware import put_smm
 from fleet.hypervisor.libvirt.xml.guest_devices import put_nic_model
 from fleet.hypervisor.libvirt.xml.tpm import put_tpm
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import refused
+from fleet.model.domains.driver_errors import refused
 from fleet.model.guest_devices import NicModel
-from fleet.model.rescue import Rescue
+from fleet.model.power.rescue import Rescue
 from fleet.storage.volume import Volume
 
 RESCUE_TARGET: Final = DATA_TARGETS[-1]  # the own disks keep their targets

@@ -1,4 +1,4 @@
-"""The ceilings of a namespace (`model/ceilings.py`). Without any, its column is NULL."""
+"""The ceilings of a namespace (`model/capacity/ceilings.py`). Without any, its column is NULL."""
 
 import json
 from collections.abc import Mapping

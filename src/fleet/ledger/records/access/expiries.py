@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.control_plane.summaries import Subject
-from fleet.model.figures import whole_or_none
+from fleet.model.nodes.figures import whole_or_none
 
 SECONDS_MAX: Final = 253_402_300_799  # the last second that a certificate can name
 SAMPLED = Sql("""

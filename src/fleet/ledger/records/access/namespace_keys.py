@@ -15,8 +15,8 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.base.timestamps import iso
 from fleet.model.errors import Conflict
-from fleet.model.timestamps import iso
 
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""

@@ -13,8 +13,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import events
-from fleet.model.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, default_of, parse_cluster_value
-from fleet.model.config_value import format_value
+from fleet.model.config.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, default_of, parse_cluster_value
+from fleet.model.config.config_value import format_value
 
 CHANGED = "configuration changed"
 RATIOS = {"CPU_OVERCOMMIT_RATIO": "cpus", "RAM_OVERCOMMIT_RATIO": "memory_mb", "DISK_OVERCOMMIT_RATIO": "disk_gb"}

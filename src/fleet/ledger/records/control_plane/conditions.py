@@ -8,8 +8,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each
 from fleet.ledger.records import events
-from fleet.model.condition import Condition, ConditionKind, Severity
-from fleet.model.notification import Tracked
+from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.model.conditions.notification import Tracked
 
 _KNOWN_KINDS: Final = frozenset(map(str, ConditionKind))
 _CHANGING: Final = (

@@ -15,8 +15,8 @@ from typing import Final
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Source, Sql
-from fleet.model.condition import Severity
-from fleet.model.notification import Message
+from fleet.model.conditions.condition import Severity
+from fleet.model.conditions.notification import Message
 
 QUEUE_MAX: Final = 200  # rows of one target
 

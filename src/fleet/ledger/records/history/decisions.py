@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Sql, each, to_json
 from fleet.model.disks import DEFAULT_POOL, disks_of_request, gb_by_pool
+from fleet.model.instances.request_traits import Role
 from fleet.model.request import fields_with
-from fleet.model.request_traits import Role
 
 SUMMARY_MAX = 2000
 

@@ -23,7 +23,7 @@ from fleet.ledger.nodes import surveys
 from fleet.ledger.nodes.surveys import SurveyState
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import NewInstance
-from fleet.model.domain import Domain
+from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.names import qualified

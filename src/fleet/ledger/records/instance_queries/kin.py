@@ -6,8 +6,8 @@ from functools import lru_cache
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.instance_queries.instance_states import LIVE
 from fleet.ledger.records.instance_queries.watches import HAS_RULES, RULES, parse_column
-from fleet.model.neighbour_rules import Search
-from fleet.model.siblings import Kin, avoided_by
+from fleet.model.scheduling.neighbour_rules import Search
+from fleet.model.scheduling.siblings import Kin, avoided_by
 
 OF_NAMESPACE = Sql(f"""
     SELECT i.uuid, JSON_EXTRACT(i.request, '$.tags') AS tags, {RULES} FROM instances i

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.model.idleness import AwakeInstance
+from fleet.model.power.idleness import AwakeInstance
 
 REST_SECONDS = 600  # after a sleep that failed
 

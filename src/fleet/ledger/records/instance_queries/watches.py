@@ -16,10 +16,10 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, to_json
-from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.errors import InvalidRequest
-from fleet.model.neighbour_rules import NeighbourRules, Tag, matching_tags
-from fleet.model.rules import Node, parse_rules
+from fleet.model.scheduling.affinity import AffinitySpec, parse_affinity
+from fleet.model.scheduling.neighbour_rules import NeighbourRules, Tag, matching_tags
+from fleet.model.scheduling.rules import Node, parse_rules
 
 ROWS_PER_STEP = 500
 

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.queue.queue_order import IS_FORK_OF_SOURCE
-from fleet.model.operation import SCHEDULED
-from fleet.model.operation_params import DestructiveParams
+from fleet.model.operations.operation import SCHEDULED
+from fleet.model.operations.operation_params import DestructiveParams
 
 _OPEN = "SELECT uuid FROM operations o WHERE state IN ('pending', 'running')"
 _FORKS = f"{_OPEN} AND {IS_FORK_OF_SOURCE}"

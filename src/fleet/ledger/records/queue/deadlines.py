@@ -1,4 +1,4 @@
-"""Renewing the default deadlines of all that depends on a copy; see `model/copy_deadline.py`.
+"""Renewing the default deadlines of all that depends on a copy; see `model/operations/copy_deadline.py`.
 
 Only work that was requested after a copy can wait for it. So a series of new copies keeps nothing else open for ever.
 """
@@ -9,10 +9,10 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import operations
-from fleet.model.copy_deadline import GRACE_SECONDS
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import OperationView, StoredOperation
-from fleet.model.operation_params import DeadlineParams, ForkParams
+from fleet.model.operations.copy_deadline import GRACE_SECONDS
+from fleet.model.operations.operation import OperationView, StoredOperation
+from fleet.model.operations.operation_params import DeadlineParams, ForkParams
 
 # A node runs only a few of each at a time.
 TAKE_TURNS: Final = {OperationKind.MIGRATE, OperationKind.FORK, OperationKind.SNAPSHOT}

@@ -13,11 +13,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records import events
-from fleet.model import storage_pools
+from fleet.model.capacity.supply import Holding
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.operation import LeasedOperation
-from fleet.model.operation_params import MigrationParams
-from fleet.model.supply import Holding
+from fleet.model.operations.operation import LeasedOperation
+from fleet.model.operations.operation_params import MigrationParams
+from fleet.model.storage import storage_pools
 
 RESERVATION = Sql("""
     SELECT incoming.namespace, own.node_id AS source, incoming.node_id AS destination,

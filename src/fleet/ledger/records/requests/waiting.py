@@ -16,7 +16,7 @@ from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, NewInstance
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import NoSuch, RateLimited
-from fleet.model.task import DEADLINE_SECONDS, Task
+from fleet.model.tasks.task import DEADLINE_SECONDS, Task
 
 RETRY_AFTER_SECONDS = 15
 

@@ -8,7 +8,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
 from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_POLICY
 from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS, IS_LATE
-from fleet.model.snapshot_coverage import Cover, Coverage
+from fleet.model.snapshots.snapshot_coverage import Cover, Coverage
 
 _GUESTS = f"""
     SELECT i.uuid, i.name, i.namespace, {COVER} AS cover,

@@ -1,4 +1,6 @@
-"""The stored descent of an instance's disk (`model/descent.py`), and the operations that it does not include yet."""
+"""The stored descent of an instance's disk (`model/snapshots/descent.py`), and the operations that it
+does not include yet.
+"""
 
 import json
 from dataclasses import dataclass, fields
@@ -6,10 +8,10 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, to_json
-from fleet.model.descent import Descent, Span
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, EvacuationMethod
-from fleet.model.operation_params import EvacuationParams, RestoreParams
+from fleet.model.operations.operation import REPLACING_STEP, EvacuationMethod
+from fleet.model.operations.operation_params import EvacuationParams, RestoreParams
+from fleet.model.snapshots.descent import Descent, Span
 
 # A restore keeps this step unless its node has proved that the disk is untouched.
 MAY_HAVE_REPLACED: Final = f"""(

@@ -24,12 +24,19 @@ from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_ro
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_holds, snapshot_schedules
-from fleet.model import snapshot_chains
-from fleet.model.descent import Span
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
-from fleet.model.saved_guest import SavedGuest
+from fleet.model.snapshots import snapshot_chains
+from fleet.model.snapshots.descent import Span
+from fleet.model.snapshots.disk_snapshot import (
+    IMPORT_IDLE_SECONDS_MAX,
+    KEEP_MAX,
+    Content,
+    DiskSnapshot,
+    DiskSnapshotState,
+    Link,
+)
+from fleet.model.snapshots.saved_guest import SavedGuest
 from fleet.names import SYSTEM
 
 ROWS_MAX = 500  # of one clean-up, rotation or search

@@ -11,7 +11,7 @@ from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records.snapshots import snapshot_checks, snapshot_holds
 from fleet.ledger.records.snapshots.disk_snapshots import COUNTS, LOCK, ROWS_MAX
 from fleet.ledger.records.snapshots.snapshot_holds import WHOLE
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
 
 _HAS_ENDED = f"""(expires_at <= {{now}} OR (expires_at IS NULL AND NOT EXISTS (
     SELECT 1 FROM disk_snapshots s WHERE s.uuid = snapshot_holds.holder AND (s.state = 'hidden' OR {COUNTS}))))"""

@@ -1,7 +1,7 @@
 """The clock that dates the history of an instance's disk: its snapshots, its replacements and its forks.
 
 It shows the database's time, but never repeats a reading or steps back. Otherwise a snapshot could fall into the wrong
-span of a descent (`model/descent.py`), and an evacuation would install data that a restore has rejected.
+span of a descent (`model/snapshots/descent.py`), and an evacuation would install data that a restore has rejected.
 """
 
 from sqlalchemy import Connection

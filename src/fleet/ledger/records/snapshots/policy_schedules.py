@@ -20,8 +20,8 @@ from fleet.ledger.db.statements import Batch, Record, Sql, from_row, newest_of_s
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, LEAVE_ROTATION
 from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_POLICY, policy_of
-from fleet.model.snapshot_coverage import Cover
-from fleet.model.snapshot_policy import SnapshotPolicy
+from fleet.model.snapshots.snapshot_coverage import Cover
+from fleet.model.snapshots.snapshot_policy import SnapshotPolicy
 
 IN_USE = Sql("""
     SELECT EXISTS (SELECT 1 FROM snapshot_policies)

@@ -7,7 +7,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql, to_json
-from fleet.model.saved_guest import SavedGuest
+from fleet.model.snapshots.saved_guest import SavedGuest
 
 GET = Sql("SELECT guest_settings FROM disk_snapshots WHERE uuid = :uuid")
 EXISTS = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND guest_settings IS NOT NULL")

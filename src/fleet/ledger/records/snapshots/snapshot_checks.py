@@ -15,8 +15,8 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LOCK, ROWS_MAX
-from fleet.model.disk_snapshot import Damage, DiskSnapshot
-from fleet.model.snapshot_chains import StoredFile
+from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot
+from fleet.model.snapshots.snapshot_chains import StoredFile
 
 NAMES_IN_EVENT_MAX: Final = 30
 

@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Sql
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 
 WHOLE: Final = "*"  # in place of a disk's name: all files
 

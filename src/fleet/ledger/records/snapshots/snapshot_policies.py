@@ -12,8 +12,8 @@ from fleet.ledger.db.statements import Record, Source, Sql, from_row
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.model.errors import NoSuch
-from fleet.model.snapshot_coverage import Cover
-from fleet.model.snapshot_policy import CLUSTER, SnapshotPolicy
+from fleet.model.snapshots.snapshot_coverage import Cover
+from fleet.model.snapshots.snapshot_policy import CLUSTER, SnapshotPolicy
 from fleet.names import SYSTEM
 
 SET: Final = "snapshot policy set"

@@ -14,7 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Batch, Source, Sql, from_row
 from fleet.ledger.records.snapshots.snapshot_policies import IS_UNDER_POLICY, JOIN_POLICY
-from fleet.model.disk_snapshot import KEEP_DEFAULT
+from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
 OVERDUE_SECONDS = 3600  # after its time; it may wait for other snapshots of its node, and the copy takes time

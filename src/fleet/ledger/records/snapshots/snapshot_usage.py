@@ -7,8 +7,8 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import COUNTS, ROWS_MAX
-from fleet.model import snapshot_chains
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.snapshots import snapshot_chains
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
 
 _BYTES = "CASE WHEN state = 'hidden' THEN kept_bytes ELSE size_bytes + variables_size_bytes + sums_bytes END"
 USED_BYTES = Sql(f"""

@@ -12,8 +12,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.task_state import tasks
-from fleet.model.task import DEADLINE_SECONDS, Task
-from fleet.model.task_params import MaintenanceParams
+from fleet.model.tasks.task import DEADLINE_SECONDS, Task
+from fleet.model.tasks.task_params import MaintenanceParams
 
 _PATH = MaintenanceParams.path("displaced")
 _LATEST = "SELECT task_id FROM maintenance_nodes ORDER BY node LIMIT 1"

@@ -8,8 +8,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.task_state import tasks
-from fleet.model.maintenance import IN_WAVE
-from fleet.model.task_params import MaintenanceParams
+from fleet.model.tasks.maintenance import IN_WAVE
+from fleet.model.tasks.task_params import MaintenanceParams
 
 ADD = Sql("""
     INSERT INTO maintenance_guests (instance_uuid, node) VALUES (:uuid, :node) {or_update} node = :node, released = 0

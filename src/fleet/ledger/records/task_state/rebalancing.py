@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.model.task_params import RebalanceDetails
+from fleet.model.tasks.task_params import RebalanceDetails
 
 BUSY = Sql("""
     SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running') AND kind <> 'clean'

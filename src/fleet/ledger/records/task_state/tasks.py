@@ -17,11 +17,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.nodes import surveys
 from fleet.ledger.records import events
+from fleet.model.base.stored_form import StoredForm
 from fleet.model.errors import Conflict
-from fleet.model.progress import ProgressReport
-from fleet.model.stored_form import StoredForm
-from fleet.model.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.task_params import EvacuationDetails, MakeRoomParams
+from fleet.model.operations.progress import ProgressReport
+from fleet.model.tasks.task import DEADLINE_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task_params import EvacuationDetails, MakeRoomParams
 
 TEXT_MAX = 2000
 RUNNING_READ_MAX = 1000

@@ -8,7 +8,7 @@ from typing import Final
 from fleet.ledger.backup import offsite
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import coverage, snapshot_checks
-from fleet.model.snapshot_coverage import Coverage
+from fleet.model.snapshots.snapshot_coverage import Coverage
 from fleet.placement.explain.explanation import counted
 from fleet.services.base.context import Context
 from fleet.services.fencing.recovery_forecast import pause_after

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from fleet.ledger.db.replication import host_of
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing.fence_devices import FenceDevice
 
 _SERVERS: Final = ("mariadb", "redis")
 

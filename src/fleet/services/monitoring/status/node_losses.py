@@ -13,9 +13,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_figures, recovery_obstacles, returns
 from fleet.ledger.nodes.node_figures import SampledNode
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.node import NodeState
-from fleet.model.sample import storage_problem
-from fleet.model.storage_pools import pools_in
+from fleet.model.nodes.node import NodeState
+from fleet.model.nodes.sample import storage_problem
+from fleet.model.storage.storage_pools import pools_in
 from fleet.names import qualified
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.replicas import would_wait

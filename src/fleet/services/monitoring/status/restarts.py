@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from fleet.ledger.nodes import outages, recovery_obstacles
-from fleet.model.fence_conditions import FenceReason, are_too_many_missing
-from fleet.model.timestamps import format_minute
+from fleet.model.base.timestamps import format_minute
+from fleet.model.fencing.fence_conditions import FenceReason, are_too_many_missing
 from fleet.services.base.context import Context
 from fleet.services.fencing import recovery_forecast
 from fleet.services.monitoring.status.check import Check, Problem

@@ -13,10 +13,10 @@ A restore, the end of a rescue, and the move of a stopped guest leave the guest 
 from fleet.ledger import updates
 from fleet.ledger.capacity import charges
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disk_change import DISK_KINDS
-from fleet.model.domain import DomainRecord
+from fleet.model.domains.domain import DomainRecord
 from fleet.model.errors import OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
+from fleet.model.storage.disk_change import DISK_KINDS
 from fleet.queue.jobs import WakeUp
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call

@@ -5,8 +5,8 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LeasedOperation
-from fleet.model.operation_params import CdromParams, PowerParams
+from fleet.model.operations.operation import LeasedOperation
+from fleet.model.operations.operation_params import CdromParams, PowerParams
 from fleet.services.operations.obstacles import Situation
 
 

@@ -12,16 +12,16 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.plan import Guards, Plan, ReplaceHardware
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model.admission import Admitted, Charge, Refused
-from fleet.model.disk_change import DISK_KINDS
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.capacity.admission import Admitted, Charge, Refused
+from fleet.model.capacity.resources import CORES, noun_of
+from fleet.model.capacity.supply import Holding, Supply, held_of, needs_keeping, resource_of
+from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.hardware import Assignment, is_device, is_lost, is_replaceable, unit_size_of
+from fleet.model.hardware.hardware import Assignment, is_device, is_lost, is_replaceable, unit_size_of
 from fleet.model.lifecycle import OperationKind, Origin
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import CORES, noun_of
-from fleet.model.storage_pools import pool_of
-from fleet.model.supply import Holding, Supply, held_of, needs_keeping, resource_of
+from fleet.model.storage.disk_change import DISK_KINDS
+from fleet.model.storage.storage_pools import pool_of
 from fleet.services.operations.boot import second_copies
 from fleet.services.operations.engine.definition import definition_of
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call

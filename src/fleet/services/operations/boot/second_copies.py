@@ -25,8 +25,8 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState, OperationState, Origin
-from fleet.model.operation import WorkResult
-from fleet.model.waits import WAITS_FOR_SURVEY, DiskWait
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.waits import WAITS_FOR_SURVEY, DiskWait
 from fleet.services.operations.engine.held_operation import HeldOperation
 
 RETRY_SECONDS: Final = 3.0

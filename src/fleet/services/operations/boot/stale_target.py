@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
-from fleet.model.disk_move import DiskMove, MovePhase
+from fleet.model.storage.disk_move import DiskMove, MovePhase
 from fleet.services.operations.engine.definition import Definition, definition_of
 from fleet.services.operations.engine.held_operation import HeldOperation
 

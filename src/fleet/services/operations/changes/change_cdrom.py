@@ -23,13 +23,13 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
-from fleet.model.domain_spec import DomainSpec
+from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.image import Image
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
-from fleet.model.operation_params import CdromParams
+from fleet.model.operations.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.model.operations.operation_params import CdromParams
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.virtual_hardware import with_cdrom
 from fleet.services.base.context import Context
 from fleet.services.images import cdroms as iso_images

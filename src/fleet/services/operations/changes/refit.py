@@ -14,13 +14,13 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.capacity.stock import Stock
+from fleet.model.capacity.supply import Need
 from fleet.model.errors import NeedsStop
-from fleet.model.hardware import Assignment, DeviceGroup
+from fleet.model.hardware.hardware import Assignment, DeviceGroup
+from fleet.model.instances.sizes import Size, larger
+from fleet.model.instances.stored_request import only_fields
 from fleet.model.request import parse_placement_request
-from fleet.model.sizes import Size, larger
-from fleet.model.stock import Stock
-from fleet.model.stored_request import only_fields
-from fleet.model.supply import Need
 from fleet.services.base.context import Context
 from fleet.services.operations.moves.hardware_moves import device_names, require_unprotected_devices
 from fleet.services.operations.node.node_queries import ask_domains

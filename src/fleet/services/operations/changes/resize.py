@@ -14,15 +14,15 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import storage_pools
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Forbidden
 from fleet.model.input_errors import invalid
+from fleet.model.instances.sizes import GuestSizes, Size, applies, larger, smaller
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import Interruption, OperationView, WorkResult
-from fleet.model.operation_params import ResizeParams
+from fleet.model.operations.operation import Interruption, OperationView, WorkResult
+from fleet.model.operations.operation_params import ResizeParams
 from fleet.model.request import CPUS_MAX
-from fleet.model.sizes import GuestSizes, Size, applies, larger, smaller
+from fleet.model.storage import storage_pools
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.engine import stalls

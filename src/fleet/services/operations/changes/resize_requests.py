@@ -13,16 +13,17 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
-from fleet.model import custom_resources, hardware
-from fleet.model.admission import Admitted
+from fleet.model import custom_resources
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, InvalidRequest
+from fleet.model.hardware import hardware
+from fleet.model.instances.sizes import GuestSizes, Size, applies, larger, live_size
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.node import NodeAbilities
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import ResizeParams
+from fleet.model.nodes.node import NodeAbilities
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import ResizeParams
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import require_declared

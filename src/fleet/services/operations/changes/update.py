@@ -13,14 +13,14 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.guest_devices import GuestFirmware
-from fleet.model.inheritance import outside_warnings
-from fleet.model.interfaces import held_addresses
+from fleet.model.instances.update import PLACEMENT_FIELDS, VIRTUAL_HARDWARE_FIELDS, InstanceUpdate
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin, RestartPolicy
-from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.networks.inheritance import outside_warnings
+from fleet.model.networks.interfaces import held_addresses
+from fleet.model.nodes.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
-from fleet.model.update import PLACEMENT_FIELDS, VIRTUAL_HARDWARE_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.time_zones import require_known_clock

@@ -4,7 +4,8 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import addresses
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.interfaces import (
+from fleet.model.lifecycle import OperationKind, Origin
+from fleet.model.networks.interfaces import (
     DERIVED_MACS_VERSION,
     GATEWAY_ROUTES_VERSION,
     PORTABLE_SEED_VERSION,
@@ -12,7 +13,6 @@ from fleet.model.interfaces import (
     interfaces_of,
     seed_version_of,
 )
-from fleet.model.lifecycle import OperationKind, Origin
 from fleet.model.request import InstanceRequest
 
 

@@ -18,13 +18,13 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import OperationChange
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import OperationLeaseLost, StrategyUnavailable
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.operation import LeasedOperation, WorkResult
-from fleet.model.operation_params import CreateParams
+from fleet.model.operations.operation import LeasedOperation, WorkResult
+from fleet.model.operations.operation_params import CreateParams
 from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.requests import idempotency
-from fleet.model.admission import Admitted
+from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest, with_default_disk
 from fleet.services.base.batch_neighbours import BatchNeighbours

@@ -23,12 +23,12 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.requests import group_turns
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.cluster_network import RangeRoom
 from fleet.model.errors import DatabaseUnavailable, GroupInProgress, NetworksChanged, NoSuch, RangeFull
-from fleet.model.guest_warnings import guest_warnings
-from fleet.model.instance_group import GroupRequest
-from fleet.model.network_access import networks_on
-from fleet.model.node import Offer
+from fleet.model.instances.guest_warnings import guest_warnings
+from fleet.model.instances.instance_group import GroupRequest
+from fleet.model.networks.cluster_network import RangeRoom
+from fleet.model.networks.network_access import networks_on
+from fleet.model.nodes.node import Offer
 from fleet.model.request import PlacementRequest
 from fleet.placement.explain.explanation import abbreviate
 from fleet.placement.explain.rehearsal import Scenario

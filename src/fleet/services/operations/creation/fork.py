@@ -15,23 +15,23 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import forks
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
-from fleet.model import disk_identity
-from fleet.model.admission import Admitted
-from fleet.model.ceilings import lowered_limits
+from fleet.model.capacity.admission import Admitted
+from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict, Forbidden, NameTaken, NotFound
-from fleet.model.guest_info import GuestInfo
-from fleet.model.instance_group import tags_outside_group
+from fleet.model.instances.instance_group import tags_outside_group
+from fleet.model.instances.request_traits import Fork
+from fleet.model.instances.sizes import GuestSizes, Size, larger, smaller
+from fleet.model.instances.stored_request import only_fields
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.network_access import may_join
-from fleet.model.operation import OperationView, WorkResult, deadline_behind
-from fleet.model.operation_params import ForkParams
+from fleet.model.networks.network_access import may_join
+from fleet.model.operations.operation import OperationView, WorkResult, deadline_behind
+from fleet.model.operations.operation_params import ForkParams
 from fleet.model.rate_limits import RateLimits, require_enforceable
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason, fields_with, parse_stored_request
-from fleet.model.request_traits import Fork
-from fleet.model.sizes import GuestSizes, Size, larger, smaller
-from fleet.model.stored_request import only_fields
+from fleet.model.storage import disk_identity
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once

@@ -8,12 +8,12 @@ from typing import TypeVar
 
 from fleet.ledger.networks import allocation, records, unknown_guests
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.cluster_network import ClusterNetwork, Networks, RangeRoom
 from fleet.model.errors import Conflict, FleetError, Forbidden
-from fleet.model.inheritance import outside_warnings
 from fleet.model.input_errors import invalid
-from fleet.model.network_access import Joins, bypasses, drawn_on, may_join, networks_on, not_open, second_name
-from fleet.model.node import Offer
+from fleet.model.networks.cluster_network import ClusterNetwork, Networks, RangeRoom
+from fleet.model.networks.inheritance import outside_warnings
+from fleet.model.networks.network_access import Joins, bypasses, drawn_on, may_join, networks_on, not_open, second_name
+from fleet.model.nodes.node import Offer
 from fleet.model.request import InstanceRequest
 from fleet.placement.stages import network_access
 from fleet.services.base.context import Context

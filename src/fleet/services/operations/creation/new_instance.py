@@ -13,20 +13,16 @@ from fleet.ledger.records.instances import NewInstance
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
-from fleet.model import closed_pools
-from fleet.model.affinity import DEPRECATED_EVENT
-from fleet.model.capacity import EXTERNAL_SETTLES_SECONDS
-from fleet.model.ceilings import under_ceilings
-from fleet.model.descent import new_disk
+from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
+from fleet.model.capacity.ceilings import under_ceilings
 from fleet.model.errors import NoSuch
-from fleet.model.features import Feature
-from fleet.model.fixed_addresses import names_only_mac
 from fleet.model.image import Image
+from fleet.model.instances.new_virtual_hardware import with_virtual_hardware
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.neighbour_rules import warnings_of
-from fleet.model.new_virtual_hardware import with_virtual_hardware
-from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.operation_params import CreateParams
+from fleet.model.networks.fixed_addresses import names_only_mac
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import WITHOUT_DRIVER
+from fleet.model.operations.operation_params import CreateParams
 from fleet.model.request import (
     NOT_FOR_PLACEMENT,
     InstanceRequest,
@@ -36,6 +32,10 @@ from fleet.model.request import (
     with_pools,
     with_restart,
 )
+from fleet.model.scheduling.affinity import DEPRECATED_EVENT
+from fleet.model.scheduling.neighbour_rules import warnings_of
+from fleet.model.snapshots.descent import new_disk
+from fleet.model.storage import closed_pools
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts

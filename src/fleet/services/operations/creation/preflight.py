@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from fleet.model.capacity import THOUSAND, measured_headroom
+from fleet.model.capacity.capacity import THOUSAND, measured_headroom
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import CREATING_STEP, LeasedOperation
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.nodes.node import NodeState, Scheduling
+from fleet.model.operations.operation import CREATING_STEP, LeasedOperation
 from fleet.model.virtual_hardware import begins_blank
 from fleet.services.operations.creation.create import CreateJob
 

@@ -10,14 +10,14 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import saved_guests
-from fleet.model.ceilings import lowered_limits
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.errors import AddressTaken, Conflict, NameTaken
-from fleet.model.identity import Identity
-from fleet.model.node import NodeState
+from fleet.model.instances.identity import Identity
+from fleet.model.instances.stored_request import StoredRequest, only_fields
+from fleet.model.nodes.node import NodeState
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.model.saved_guest import SAVED_FIELDS, SavedGuest
-from fleet.model.stored_request import StoredRequest, only_fields
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.snapshots.saved_guest import SAVED_FIELDS, SavedGuest
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import catalogue

@@ -15,12 +15,12 @@ from ipaddress import ip_address, ip_interface
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses, allocation
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address
-from fleet.model.address_range import version_of
-from fleet.model.cluster_network import ClusterNetwork
 from fleet.model.errors import Forbidden
-from fleet.model.fixed_addresses import FixedAddresses, without_prefix
-from fleet.model.interface_settings import InterfaceSettings
-from fleet.model.interfaces import derived_mac, interfaces_of
+from fleet.model.networks.address_range import version_of
+from fleet.model.networks.cluster_network import ClusterNetwork
+from fleet.model.networks.fixed_addresses import FixedAddresses, without_prefix
+from fleet.model.networks.interface_settings import InterfaceSettings
+from fleet.model.networks.interfaces import derived_mac, interfaces_of
 from fleet.model.request import PlacementRequest
 from fleet.services.base.context import Context
 from fleet.services.operations.creation import joining

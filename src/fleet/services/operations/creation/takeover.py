@@ -8,10 +8,10 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries import identities, instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import Conflict
-from fleet.model.identity import Identity
 from fleet.model.input_errors import invalid
+from fleet.model.instances.identity import Identity
 from fleet.model.lifecycle import Origin
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context

@@ -21,16 +21,16 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
-from fleet.model import closed_pools
-from fleet.model.admission import Stage
-from fleet.model.ceilings import lowered_limits
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.ceilings import lowered_limits
+from fleet.model.capacity.payer import Bill, Payer
+from fleet.model.capacity.quota import use_of
+from fleet.model.capacity.supply import totals_of
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
-from fleet.model.payer import Bill, Payer
-from fleet.model.quota import use_of
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.model.supply import totals_of
-from fleet.model.task import Task, TaskKind
+from fleet.model.storage import closed_pools
+from fleet.model.tasks.task import Task, TaskKind
 from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp

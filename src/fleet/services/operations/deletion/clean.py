@@ -19,8 +19,8 @@ from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import KEEP_DISKS, LeasedOperation, MigrationStep, StoredOperation, WorkResult
-from fleet.model.operation_params import CleanParams, Displacement
+from fleet.model.operations.operation import KEEP_DISKS, LeasedOperation, MigrationStep, StoredOperation, WorkResult
+from fleet.model.operations.operation_params import CleanParams, Displacement
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call
 from fleet.services.operations.moves import displaced_disks

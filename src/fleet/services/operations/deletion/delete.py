@@ -18,14 +18,14 @@ from fleet.ledger.records.queue import copies, migration, queue_order
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     DELETE_DISKS,
     DELETED_WITHOUT_NODE,
     KEEP_DISKS,
     OperationView,
     WorkResult,
 )
-from fleet.model.operation_params import DestructiveParams
+from fleet.model.operations.operation_params import DestructiveParams
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.deletion import orphaned_disks

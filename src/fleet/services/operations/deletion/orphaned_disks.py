@@ -13,9 +13,9 @@ from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.ledger.records.queue import migration
 from fleet.model.disks import pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
-from fleet.model.node import NodeAbilities, NodeState
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import CleanParams
+from fleet.model.nodes.node import NodeAbilities, NodeState
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import CleanParams
 from fleet.placement.moves.receivers import mounts_of
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.engine.submit import submit

@@ -26,11 +26,11 @@ from fleet.ledger.capacity import disk_charges
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disk_change import CHANGE_KINDS, DiskChange
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Forbidden, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.model.operations.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.model.storage.disk_change import CHANGE_KINDS, DiskChange
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of
 from fleet.services.operations.engine import awaited_copies, disk_waits, stalls, undo

@@ -12,15 +12,15 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
-from fleet.model import storage_pools
-from fleet.model.disk_move import DiskMove
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import OperationView, deadline_behind
-from fleet.model.operation_params import DiskMoveParams
+from fleet.model.operations.operation import OperationView, deadline_behind
+from fleet.model.operations.operation_params import DiskMoveParams
 from fleet.model.spelling import suggestion
+from fleet.model.storage import storage_pools
+from fleet.model.storage.disk_move import DiskMove
 from fleet.placement.moves.receivers import surviving_pools
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context

@@ -13,15 +13,15 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.model import storage_pools
 from fleet.model.data_disks import DATA_DISKS_MAX
-from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import NEXT_START, OperationView, deadline_behind
+from fleet.model.operations.operation import NEXT_START, OperationView, deadline_behind
 from fleet.model.spelling import suggestion
+from fleet.model.storage import storage_pools
+from fleet.model.storage.disk_change import CHANGE_KINDS, DiskChange
 from fleet.names import qualified
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context

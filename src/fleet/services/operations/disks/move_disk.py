@@ -38,14 +38,14 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
-from fleet.model.admission import Admitted
-from fleet.model.disk_move import DiskMove, MovePhase
+from fleet.model.capacity.admission import Admitted
 from fleet.model.disks import Disk
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Forbidden, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
-from fleet.model.operation import Interruption, WorkResult
-from fleet.model.operation_params import DiskMoveParams
+from fleet.model.operations.operation import Interruption, WorkResult
+from fleet.model.operations.operation_params import DiskMoveParams
+from fleet.model.storage.disk_move import DiskMove, MovePhase
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.disks.data_disks import DEADLINE_SECONDS, DiskJob, interruption_of, job_for

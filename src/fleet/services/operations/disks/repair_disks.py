@@ -21,8 +21,8 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
-from fleet.model.operation import WorkResult
-from fleet.model.operation_params import RepairParams
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.operation_params import RepairParams
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.acceptance import refusal_of
 from fleet.services.operations.disks.data_disks import DEADLINE_SECONDS, DiskJob, job_for

@@ -18,8 +18,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.queue import copies
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import OperationView, StoredOperation
-from fleet.model.operation_params import DestructiveParams
+from fleet.model.operations.operation import OperationView, StoredOperation
+from fleet.model.operations.operation_params import DestructiveParams
 from fleet.services.operations.engine.held_operation import GONE
 
 

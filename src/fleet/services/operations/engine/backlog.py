@@ -6,7 +6,7 @@ from pydantic import Field
 
 from fleet.ledger.records.queue import backlog
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import FORCED, OperationGroup
+from fleet.model.operations.operation import FORCED, OperationGroup
 from fleet.services.base.calls import Id, NodeScope, node_call
 
 UUIDS_MAX: Final = 500

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from fleet.ledger.records import operations
 from fleet.model.errors import FleetError
-from fleet.model.operation import LeasedOperation
+from fleet.model.operations.operation import LeasedOperation
 from fleet.services.base.calls import Id, NodeCall, NodeScope, node_call
 from fleet.services.operations.creation.create import CreateJob
 from fleet.services.operations.creation.preflight import Room, would_proceed

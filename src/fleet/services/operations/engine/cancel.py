@@ -15,7 +15,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.operations import CancelRequest, Ending
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import clean

@@ -8,17 +8,17 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
-from fleet.model.board import FIRST_BOARD_VERSION, board_version_of
-from fleet.model.disk_snapshot import DiskFiles, DiskSnapshot
-from fleet.model.domain import DomainRecord
-from fleet.model.domain_spec import DomainSpec
-from fleet.model.driver_errors import refused
+from fleet.model.domains.board import FIRST_BOARD_VERSION, board_version_of
+from fleet.model.domains.domain import DomainRecord
+from fleet.model.domains.domain_spec import DomainSpec
+from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import Conflict
-from fleet.model.hardware import NO_HARDWARE
+from fleet.model.hardware.hardware import NO_HARDWARE
+from fleet.model.instances.request_traits import Domain
+from fleet.model.instances.stored_request import without_fields
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import fields_with
-from fleet.model.request_traits import Domain
-from fleet.model.stored_request import without_fields
+from fleet.model.snapshots.disk_snapshot import DiskFiles, DiskSnapshot
 from fleet.services.disk_snapshots import reading
 from fleet.services.operations.creation.addresses import (
     domain_interfaces,

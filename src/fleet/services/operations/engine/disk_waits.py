@@ -6,8 +6,8 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WorkResult
-from fleet.model.waits import WAIT_WORDING, DiskWait
+from fleet.model.operations.operation import WorkResult
+from fleet.model.operations.waits import WAIT_WORDING, DiskWait
 from fleet.services.operations.engine.held_operation import HeldOperation, Text, operation_call
 
 RETRY_SECONDS: Final = 5.0

@@ -5,16 +5,16 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import cpu_features, present_virtual_hardware
-from fleet.model.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.disks import ROOT
+from fleet.model.domains import cpu_features, present_virtual_hardware
+from fleet.model.domains.board import BOARD, FIRST_BOARD_VERSION
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
-from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image
-from fleet.model.labels import is_label
 from fleet.model.lifecycle import InstanceState
-from fleet.model.network import NETWORKS_MAX
-from fleet.model.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
+from fleet.model.networks.network import NETWORKS_MAX
+from fleet.model.scheduling.labels import is_label
 
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact

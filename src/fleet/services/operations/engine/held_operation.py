@@ -20,14 +20,13 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
 from fleet.ledger.records.queue import deadlines, forks, migration
-from fleet.model.admission import Busy, Refused
-from fleet.model.disk_change import CHANGE_KINDS
+from fleet.model.capacity.admission import Busy, Refused
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.newer_record import VOIDED_KINDS
 from fleet.model.errors import DatabaseUnavailable, Forbidden, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.image import without_queries
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.newer_record import VOIDED_KINDS
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     CREATING_STEP,
     SCHEDULED,
     Interruption,
@@ -37,8 +36,9 @@ from fleet.model.operation import (
     StoredOperation,
     WorkResult,
 )
-from fleet.model.operation_params import ForkParams
-from fleet.model.progress import ProgressReport
+from fleet.model.operations.operation_params import ForkParams
+from fleet.model.operations.progress import ProgressReport
+from fleet.model.storage.disk_change import CHANGE_KINDS
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Id, NodeCall, NodeCallLane, NodeScope, P, R, node_call
 from fleet.services.operations.engine.guest_facts import (

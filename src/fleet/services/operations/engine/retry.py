@@ -7,7 +7,7 @@ from fleet.ledger.records.operations import Retrying
 from fleet.ledger.records.queue import queue_order
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import require_accepted

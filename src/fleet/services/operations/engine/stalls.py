@@ -10,9 +10,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import copies
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import OperationView, StoredOperation
-from fleet.model.operation_params import ForkParams
-from fleet.model.waits import DiskWait
+from fleet.model.operations.operation import OperationView, StoredOperation
+from fleet.model.operations.operation_params import ForkParams
+from fleet.model.operations.waits import DiskWait
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.engine.held_operation import HeldOperation

@@ -24,8 +24,8 @@ With `AUTO_LEAVE_BROKEN_HOST`, a running guest on shared storage settles without
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, Interruption, MigrationStep, WorkResult
-from fleet.model.waits import DiskWait
+from fleet.model.operations.operation import REPLACING_STEP, Interruption, MigrationStep, WorkResult
+from fleet.model.operations.waits import DiskWait
 from fleet.services.operations.changes import resize
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine import disk_waits, stalls, undo

@@ -15,10 +15,10 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Handover
 from fleet.model.errors import NoSuch
+from fleet.model.instances.sizes import GuestSizes
 from fleet.model.lifecycle import InstanceState
-from fleet.model.operation import OperationView
-from fleet.model.operation_params import ResizeParams
-from fleet.model.sizes import GuestSizes
+from fleet.model.operations.operation import OperationView
+from fleet.model.operations.operation_params import ResizeParams
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
 

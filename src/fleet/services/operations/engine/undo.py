@@ -15,10 +15,8 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationUpdate
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
-from fleet.model.disk_change import DiskChange
-from fleet.model.disk_move import MovePhase
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     CHANGING_STEP,
     CREATING_STEP,
     RECEIVING_STEP,
@@ -26,7 +24,9 @@ from fleet.model.operation import (
     OperationView,
     StoredOperation,
 )
-from fleet.model.operation_params import ResizeParams
+from fleet.model.operations.operation_params import ResizeParams
+from fleet.model.storage.disk_change import DiskChange
+from fleet.model.storage.disk_move import MovePhase
 from fleet.services.operations.deletion import clean
 
 

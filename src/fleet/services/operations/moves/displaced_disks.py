@@ -19,13 +19,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue.migration import Reservation
-from fleet.model import disk_actions
-from fleet.model.disk_actions import DiskAction, DiskActions
-from fleet.model.disk_move import DiskMove, MovePhase, stale_suffix
-from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import KEEP_DISKS, RECEIVING_STEP, OperationView, StoredOperation
-from fleet.model.operation_params import CleanParams, Displacement
+from fleet.model.operations.operation import KEEP_DISKS, RECEIVING_STEP, OperationView, StoredOperation
+from fleet.model.operations.operation_params import CleanParams, Displacement
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskAction, DiskActions
+from fleet.model.storage.disk_move import DiskMove, MovePhase, stale_suffix
+from fleet.model.storage.leftovers import AsideReason
 
 SEARCHED_MAX: Final = 1000  # of the newest operations of an instance
 

@@ -12,14 +12,12 @@ from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation
-from fleet.model import disk_actions, disk_identity
-from fleet.model.disk_actions import DiskAction, DiskActions
-from fleet.model.disk_identity import DiskIds
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     CREATING_STEP,
     RECEIVING_STEP,
     STALE_MEMORY,
@@ -28,8 +26,10 @@ from fleet.model.operation import (
     StoredOperation,
     WorkResult,
 )
-from fleet.model.operation_params import Displacement, EvacuationParams
-from fleet.model.resources import Amounts
+from fleet.model.operations.operation_params import Displacement, EvacuationParams
+from fleet.model.storage import disk_actions, disk_identity
+from fleet.model.storage.disk_actions import DiskAction, DiskActions
+from fleet.model.storage.disk_identity import DiskIds
 from fleet.services.disk_snapshots import history
 from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.deletion import clean

@@ -4,7 +4,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import event_of

@@ -7,10 +7,10 @@ from functools import partial
 
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.decision import Decision
-from fleet.model.neighbour_rules import WARNINGS_MAX, Break, warnings_of
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.siblings import avoided_by
+from fleet.model.scheduling.decision import Decision
+from fleet.model.scheduling.neighbour_rules import WARNINGS_MAX, Break, warnings_of
+from fleet.model.scheduling.siblings import avoided_by
 from fleet.placement.choice import best_node
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.what_if import with_arrival

@@ -16,9 +16,9 @@ from fleet.ledger.nodes import supplies
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InstanceProtected, NeedsStop
-from fleet.model.hardware import Assignment
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import LeasedOperation
+from fleet.model.operations.operation import LeasedOperation
 from fleet.names import qualified
 
 STARTED: Final = "the guest was started before its move; stop it, and ask again"

@@ -45,25 +45,25 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewParams
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
-from fleet.model import cpu_features
-from fleet.model.domain import MigrationEndpoint
+from fleet.model.domains import cpu_features
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost, WorkerUnavailable
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
-from fleet.model.hardware import NO_HARDWARE, Assignment
+from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
-from fleet.model.node import Offer
-from fleet.model.operation import (
+from fleet.model.nodes.features import Feature
+from fleet.model.nodes.node import Offer
+from fleet.model.operations.migration import THROTTLE_SECONDS_DEFAULT
+from fleet.model.operations.operation import (
     Interruption,
     LeasedOperation,
     MigrationStep,
     StoredOperation,
     WorkResult,
 )
-from fleet.model.operation_params import MigrationParams, ResizeParams
-from fleet.model.present_virtual_hardware import features_of_guest
-from fleet.model.task import PARALLEL
+from fleet.model.operations.operation_params import MigrationParams, ResizeParams
+from fleet.model.tasks.task import PARALLEL
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import NodeCallLane
 from fleet.services.operations.boot.hardware import BootSpec, boot_spec_of

@@ -7,11 +7,11 @@ from typing import Any, Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_figures, node_registry
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import cpu_features
 from fleet.model.disks import Disk, pools_with_files
+from fleet.model.domains import cpu_features
 from fleet.model.errors import Conflict, NeedsStop, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.node import NodeAbilities
+from fleet.model.nodes.node import NodeAbilities
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import require_accepted

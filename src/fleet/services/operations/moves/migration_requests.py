@@ -14,13 +14,13 @@ from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import (
+from fleet.model.operations.operation import (
     MigrationStep,
     OperationView,
 )
-from fleet.model.operation_params import MigrationParams
+from fleet.model.operations.operation_params import MigrationParams
 from fleet.model.request import Reason
-from fleet.model.task import Move, Task
+from fleet.model.tasks.task import Move, Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import require_accepted

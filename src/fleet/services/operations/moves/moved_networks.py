@@ -9,9 +9,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.networks import records
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.domain import MigrationEndpoint
-from fleet.model.network_access import may_change, reported_network
-from fleet.model.node import Offer
+from fleet.model.domains.domain import MigrationEndpoint
+from fleet.model.networks.network_access import may_change, reported_network
+from fleet.model.nodes.node import Offer
 
 
 def of_new_domain(db: Database, instance: InstanceView, node: str | None) -> tuple[str, ...]:

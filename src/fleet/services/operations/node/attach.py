@@ -10,10 +10,10 @@ from pydantic import BaseModel
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.display import PROBLEMS, NoScreen
+from fleet.model.console.display import PROBLEMS, NoScreen
+from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
 from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, RateLimited
 from fleet.model.lifecycle import SLEEPING, InstanceState
-from fleet.model.screen_limits import OPEN_SCREEN_SECONDS
 from fleet.queue.console import ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context

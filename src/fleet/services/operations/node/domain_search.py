@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.domains.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.placement.moves.receivers import mounts_of
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node.node_queries import ask_domain

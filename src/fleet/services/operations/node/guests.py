@@ -16,21 +16,21 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest
 from fleet.ledger.records.queue import migration
-from fleet.model.abilities import Abilities
-from fleet.model.blocks import BlockState
+from fleet.model.config.machine_config import MACHINE_KEYS
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import DomainRecord, PauseReason, StopCause
+from fleet.model.domains.domain import DomainRecord, PauseReason, StopCause
+from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.fencing.blocks import BlockState
 from fleet.model.guest import Guest
-from fleet.model.guest_info import GuestInfo
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, RestartPolicy
-from fleet.model.machine_config import MACHINE_KEYS
-from fleet.model.node import NodeState
-from fleet.model.operation import OperationView
-from fleet.model.power_events import OOM_KILLED, PAUSED, START_REQUESTED, STARTED_ON_NODE, STOPPED_BY
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import OperationView
+from fleet.model.power.power_events import OOM_KILLED, PAUSED, START_REQUESTED, STARTED_ON_NODE, STOPPED_BY
+from fleet.model.power.rescue import Rescue
 from fleet.model.request import is_name
-from fleet.model.rescue import Rescue
-from fleet.model.storage_pools import resource_name
+from fleet.model.storage.storage_pools import resource_name
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import facts_of

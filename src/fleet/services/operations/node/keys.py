@@ -10,8 +10,8 @@
 from typing import Final
 
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.console.keyboard import TYPING_SECONDS_MAX, KeyPress
 from fleet.model.errors import Conflict
-from fleet.model.keyboard import TYPING_SECONDS_MAX, KeyPress
 from fleet.queue.console import HEARTBEAT_SECONDS, Ending, SessionEnded, SessionKind
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context

@@ -12,11 +12,11 @@ from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.console_log import ConsolePart
-from fleet.model.domain import Domain, DomainState
+from fleet.model.console.console_log import ConsolePart
+from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, Origin
-from fleet.model.node import NodeState
+from fleet.model.nodes.node import NodeState
 from fleet.queue.questions import MALFORMED, Message
 from fleet.services.base.context import Context, NodeAccess
 from fleet.services.operations.obstacles import require_machine

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from fleet.ledger.nodes import outages, report_state
 from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries import sleepy
-from fleet.model.abilities import Abilities
 from fleet.model.guest import Guest
-from fleet.model.idleness import AwakeInstance
+from fleet.model.nodes.abilities import Abilities
+from fleet.model.power.idleness import AwakeInstance
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations.node.guests import report_worker
 

@@ -4,8 +4,8 @@ from contextlib import closing
 from typing import Final
 
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.console.screen_limits import PNG_END, PNG_SIGNATURE, SCREENSHOT_BYTES_MAX, SCREENSHOT_SECONDS
 from fleet.model.errors import WorkerUnavailable
-from fleet.model.screen_limits import PNG_END, PNG_SIGNATURE, SCREENSHOT_BYTES_MAX, SCREENSHOT_SECONDS
 from fleet.queue.console import HEARTBEAT_SECONDS, ConsoleChannel, Ending, SessionEnded, SessionKind
 from fleet.queue.questions import MALFORMED
 from fleet.services.access.caller import Caller

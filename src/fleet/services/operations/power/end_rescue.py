@@ -23,9 +23,9 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, NewOperation
-from fleet.model.guest_info import GuestInfo
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.base.context import Context

@@ -16,21 +16,21 @@ from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation, NewParams
 from fleet.ledger.records.task_state import maintenance_guests
-from fleet.model import power_events
-from fleet.model.disk_change import DISK_KINDS
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict, OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
+from fleet.model.instances.sizes import GuestSizes
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState, RestartPolicy
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.node import NodeState
-from fleet.model.operation import (
+from fleet.model.nodes.node import NodeState
+from fleet.model.operations.operation import (
     FORCED,
     OperationView,
     WorkResult,
 )
-from fleet.model.operation_params import PowerParams
+from fleet.model.operations.operation_params import PowerParams
+from fleet.model.power import power_events
 from fleet.model.shutdown import CutCause
-from fleet.model.sizes import GuestSizes
+from fleet.model.storage.disk_change import DISK_KINDS
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import read_situation, require_accepted

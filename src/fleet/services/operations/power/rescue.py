@@ -20,18 +20,18 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
-from fleet.model.arch import effective_arch
+from fleet.model.base.arch import effective_arch
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict
-from fleet.model.features import Feature
 from fleet.model.guest_devices import GuestFirmware
-from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.operation import Interruption, WorkResult
-from fleet.model.operation_params import RescueParams
-from fleet.model.rescue import FREE_GB, Rescue
+from fleet.model.nodes.features import Feature
+from fleet.model.operations.operation import Interruption, WorkResult
+from fleet.model.operations.operation_params import RescueParams
+from fleet.model.power.rescue import FREE_GB, Rescue
+from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature

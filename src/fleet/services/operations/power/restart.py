@@ -23,8 +23,8 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import AFTER_RESTART
-from fleet.model.operation_params import PowerParams
+from fleet.model.operations.operation import AFTER_RESTART
+from fleet.model.operations.operation_params import PowerParams
 from fleet.services.base.context import Context
 
 DELAY_SECONDS_FIRST: Final = 5

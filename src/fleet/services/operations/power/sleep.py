@@ -8,12 +8,12 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import sleepy
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
-from fleet.model import power_limits
-from fleet.model.disk_change import DISK_KINDS
-from fleet.model.guest_info import GuestInfo
-from fleet.model.idleness import AwakeInstance
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operations.operation import WorkResult
+from fleet.model.power import power_limits
+from fleet.model.power.idleness import AwakeInstance
+from fleet.model.storage.disk_change import DISK_KINDS
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.acceptance import refusal_of

@@ -19,24 +19,24 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation, Reading
-from fleet.model import closed_pools, disk_identity
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import ROOT
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict, OperationLeaseLost
-from fleet.model.features import Feature
-from fleet.model.guest_info import GuestInfo
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import (
+from fleet.model.nodes.features import Feature
+from fleet.model.operations.operation import (
     REPLACING_STEP,
     RESTORE_IN_DOUBT,
     OperationView,
     WorkResult,
     deadline_behind,
 )
-from fleet.model.operation_params import DisksBefore, RestoreParams
+from fleet.model.operations.operation_params import DisksBefore, RestoreParams
 from fleet.model.request import InstanceRequest
-from fleet.model.resources import Amounts
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage import closed_pools, disk_identity
 from fleet.names import qualified
 from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.disk_snapshots import catalogue
 
 

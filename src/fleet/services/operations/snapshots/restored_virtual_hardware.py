@@ -7,13 +7,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
-from fleet.model import disk_actions
-from fleet.model.disk_actions import DiskActions
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
+from fleet.model.domains.present_virtual_hardware import as_restored
 from fleet.model.guest_devices import GuestFirmware
-from fleet.model.present_virtual_hardware import as_restored
-from fleet.model.stored_request import without_fields
+from fleet.model.instances.stored_request import without_fields
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.storage import disk_actions
+from fleet.model.storage.disk_actions import DiskActions
 from fleet.services.base.features import require_feature
 from fleet.services.operations.engine.guest_facts import firmware_of
 

@@ -20,11 +20,11 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation
 from fleet.model.disks import ROOT, pools_with_files
+from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import OperationLeaseLost
-from fleet.model.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import CREATING_STEP, REPLACING_STEP, WorkResult
-from fleet.model.operation_params import RevivalParams
+from fleet.model.operations.operation import CREATING_STEP, REPLACING_STEP, WorkResult
+from fleet.model.operations.operation_params import RevivalParams
 from fleet.services.disk_snapshots import history
 from fleet.services.operations.boot import boot_settings, second_copies
 from fleet.services.operations.engine.definition import Definition, definition_from, definition_of

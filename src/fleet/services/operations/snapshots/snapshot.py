@@ -30,14 +30,14 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import disk_snapshots, history_clock, saved_guests, snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
-from fleet.model.descent import certain_after
-from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
 from fleet.model.input_errors import invalid
+from fleet.model.instances.sizes import Size
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
-from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
-from fleet.model.operation_params import SnapshotParams
-from fleet.model.sizes import Size
+from fleet.model.operations.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
+from fleet.model.operations.operation_params import SnapshotParams
+from fleet.model.snapshots.descent import certain_after
+from fleet.model.snapshots.disk_snapshot import VARIABLES, Content, DiskSnapshot, DiskSnapshotState, Link
 from fleet.services.base.calls import NodeCallLane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once

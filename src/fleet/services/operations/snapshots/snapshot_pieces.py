@@ -9,10 +9,10 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from fleet.ledger.records.snapshots import snapshot_schedules
-from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot, sums_part
+from fleet.model.base.units import GIB, MIB
 from fleet.model.errors import Conflict, Forbidden
 from fleet.model.lifecycle import OperationKind
-from fleet.model.units import GIB, MIB
+from fleet.model.snapshots.disk_snapshot import VARIABLES, Content, DiskSnapshot, sums_part
 from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.disk_snapshots import chains, checks, limits, verification
 from fleet.services.disk_snapshots.pieces import IncomingPart, ReadBack, Sent

@@ -15,9 +15,9 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import policy_schedules, snapshot_policies
 from fleet.ledger.records.snapshots.policy_schedules import Change, Guest, PolicySchedule
-from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.lifecycle import OperationState
-from fleet.model.operation import Interruption
+from fleet.model.operations.operation import Interruption
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 
 POLL_SECONDS: Final = 5.0
 PAGE_INSTANCES: Final = 500

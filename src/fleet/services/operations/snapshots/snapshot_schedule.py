@@ -9,7 +9,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.errors import Conflict, NotFound, RateLimited
-from fleet.model.operation import OperationView
+from fleet.model.operations.operation import OperationView
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.operations.snapshots import snapshot_policy

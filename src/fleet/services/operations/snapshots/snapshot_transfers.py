@@ -8,12 +8,12 @@ from typing import BinaryIO, Final
 
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
-from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
+from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation_params import RestoreParams, RevivalParams
-from fleet.model.units import MIB
+from fleet.model.operations.operation_params import RestoreParams, RevivalParams
+from fleet.model.snapshots.disk_snapshot import VARIABLES, DiskSnapshot
 from fleet.services.base.calls import NodeCallLane, NodeScope
 from fleet.services.disk_snapshots import reading, verification
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors

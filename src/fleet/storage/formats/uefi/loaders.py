@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 from uuid import UUID
 
-from fleet.model.arch import ARM64
+from fleet.model.base.arch import ARM64
 from fleet.storage.formats.boot_sector import SECTOR, has_boot_signature
 from fleet.storage.formats.uefi.fat import Fat, NoFat, ReadAt
 

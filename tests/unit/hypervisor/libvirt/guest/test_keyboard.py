@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.libvirt.guest import keyboard
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.domains.driver_errors import HypervisorError
 
 LIVE = "<domain><devices><video><model type='vga'/></video><input type='keyboard'/></devices></domain>"
 

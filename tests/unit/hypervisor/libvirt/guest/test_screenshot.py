@@ -7,8 +7,8 @@ import pytest
 from PIL import Image
 
 from fleet.hypervisor.libvirt.guest.screenshot import as_png
-from fleet.model.driver_errors import HypervisorError
-from fleet.model.screen_limits import PNG_END
+from fleet.model.console.screen_limits import PNG_END
+from fleet.model.domains.driver_errors import HypervisorError
 
 
 def test_ppm_keeps_each_pixel_even_if_the_first_looks_like_white_space():

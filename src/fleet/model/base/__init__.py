@@ -1,0 +1,1 @@
+"""Units, times, ids and encodings, which belong to no subject."""

@@ -1,0 +1,1 @@
+"""Amounts, limits and supplies, and who pays for them."""

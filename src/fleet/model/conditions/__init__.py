@@ -1,0 +1,1 @@
+"""The troubles that need a person, and the messages about them."""

@@ -1,0 +1,186 @@
+"""Which conditions a message names, and when. The leading reconciler applies these rules every few seconds.
+
+| a condition                        | is named                                                                     |
+|------------------------------------|------------------------------------------------------------------------------|
+| begins, or becomes more severe     | once it has lasted `LASTING_SECONDS`, together with those that began with it |
+| begins again                       | likewise, but not within an hour of its last message                         |
+| ends                               | once it has stayed away for `GONE_SECONDS`, if its start was named           |
+| lasts, and is critical             | once a day                                                                   |
+| is muted, or a maintenance's doing | not at all                                                                   |
+
+While an evacuation runs, only new critical conditions cause a message. The others wait for its result.
+While a missing node has instances, no end of `cannot_lose_host` is named: its checks leave those instances out.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from fleet.model.conditions.condition import MORE, Condition, ConditionKind, Findings, Severity
+
+LASTING_SECONDS: Final = {Severity.CRITICAL: 30, Severity.WARNING: 300, Severity.INFO: 300}
+TOGETHER_SECONDS: Final = 60
+GONE_SECONDS: Final = 30
+FLAPPING_SECONDS: Final = 3600
+REMINDER_SECONDS: Final = 86_400
+RETRY_SECONDS_MIN: Final = 10
+RETRY_SECONDS_MAX: Final = 600
+GIVE_UP_SECONDS: Final = 86_400
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NotifyTarget:
+    name: str  # such as `mailto-1`; only this may appear in a log, the ledger or an answer
+    least: Severity
+    url: str = field(repr=False)
+    line: int = 0  # of `NOTIFY_FILE`
+
+
+class Message(NamedTuple):
+    severity: Severity
+    subject: str
+    body: str
+
+
+class Evacuation(Enum):
+    NONE = auto()
+    RUNNING = auto()
+    ENDED = auto()  # its result goes out now
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tracked:
+    """A condition with its history. It outlives its end until nothing depends on that history."""
+
+    condition: Condition
+    counts_from: int  # since then it has been present, unplanned, and as severe as now
+    ended_at: int | None = None
+    told: Severity | None = None  # what the operator believes; None: that it is absent
+    told_at: int | None = None  # of its last start or reminder
+
+
+@dataclass(frozen=True, slots=True)
+class Digest:
+    """What one message names."""
+
+    begun: Sequence[Tracked] = ()
+    ended: Sequence[Tracked] = ()
+    lasting: Sequence[Tracked] = ()
+
+
+def track(before: Mapping[str, Tracked], findings: Findings, now: int) -> dict[str, Tracked]:
+    """Return the histories after these findings, by id."""
+    # Which cases of an overflowing kind are found can change at each look, and none of them ever ends.
+    overflowing = {condition.kind for condition in findings.conditions if condition.key == MORE}
+    found = {condition.id: condition for condition in findings.conditions}
+    after = {}
+    for condition_id, condition in found.items():
+        if condition_id in before:
+            after[condition_id] = _seen_again(_not_after(before[condition_id], now), condition, now)
+        elif condition.kind not in overflowing or condition.key == MORE:
+            after[condition_id] = _first_seen(condition, now)
+    for condition_id in before.keys() - found.keys():
+        tracked = _not_after(before[condition_id], now)
+        kind = tracked.condition.kind
+        if tracked.ended_at is None and kind not in findings.uncertain and kind not in overflowing:
+            tracked = replace(tracked, ended_at=now)
+        if tracked.ended_at is None or tracked.told is not None or _was_told_lately(tracked, now):
+            after[condition_id] = tracked
+    return after
+
+
+def _first_seen(condition: Condition, now: int) -> Tracked:
+    return Tracked(condition=replace(condition, started_at=condition.started_at or now), counts_from=now)
+
+
+def _seen_again(tracked: Tracked, condition: Condition, now: int) -> Tracked:
+    if tracked.ended_at is not None and tracked.told is None:
+        return replace(_first_seen(condition, now), told_at=tracked.told_at)
+    earlier = tracked.condition
+    is_unplanned_now = earlier.is_planned and not condition.is_planned
+    is_worse = condition.severity.rank > earlier.severity.rank
+    return replace(
+        tracked,
+        condition=replace(condition, started_at=earlier.started_at),
+        counts_from=now if is_unplanned_now or is_worse else tracked.counts_from,
+        ended_at=None,
+    )
+
+
+def _not_after(tracked: Tracked, now: int) -> Tracked:
+    """A clock that has stepped back must not hold up a message for the length of its step."""
+    return replace(
+        tracked,
+        counts_from=min(tracked.counts_from, now),
+        ended_at=tracked.ended_at and min(tracked.ended_at, now),
+        told_at=tracked.told_at and min(tracked.told_at, now),
+    )
+
+
+def due(histories: Collection[Tracked], muted: Collection[str], evacuation: Evacuation, now: int) -> Digest:
+    audible = [tracked for tracked in histories if tracked.condition.id not in muted]
+    present = [tracked for tracked in audible if tracked.ended_at is None and not tracked.condition.is_planned]
+    untold = [tracked for tracked in present if _is_untold(tracked, now)]
+    ripe = [tracked for tracked in untold if _is_ripe(tracked, evacuation, now)]
+    begun = [tracked for tracked in untold if any(_began_together(tracked, other) for other in ripe)]
+    if evacuation is Evacuation.RUNNING:
+        return Digest(begun)
+    ended = [tracked for tracked in audible if tracked.ended_at is not None and tracked.told is not None]
+    if any(tracked.condition.kind is ConditionKind.GUESTS_UNREACHABLE for tracked in present):
+        ended = [tracked for tracked in ended if tracked.condition.kind is not ConditionKind.CANNOT_LOSE_HOST]
+    if evacuation is Evacuation.NONE and not any(_is_past(tracked.ended_at, GONE_SECONDS, now) for tracked in ended):
+        ended = []
+    lasting = [tracked for tracked in present if _needs_reminder(tracked, now)]
+    return Digest(begun, ended, lasting)
+
+
+def _is_untold(tracked: Tracked, now: int) -> bool:
+    if tracked.told is None:
+        return not _was_told_lately(tracked, now)
+    return tracked.condition.severity.rank > tracked.told.rank
+
+
+def _is_ripe(tracked: Tracked, evacuation: Evacuation, now: int) -> bool:
+    severity = tracked.condition.severity
+    if evacuation is Evacuation.RUNNING and severity is not Severity.CRITICAL:
+        return False
+    if evacuation is Evacuation.ENDED and severity is Severity.CRITICAL:
+        return True
+    return _is_past(tracked.counts_from, LASTING_SECONDS[severity], now)
+
+
+def _began_together(tracked: Tracked, other: Tracked) -> bool:
+    return abs(tracked.counts_from - other.counts_from) <= TOGETHER_SECONDS * 1_000_000
+
+
+def _needs_reminder(tracked: Tracked, now: int) -> bool:
+    is_critical = tracked.told is Severity.CRITICAL and tracked.condition.severity is Severity.CRITICAL
+    return is_critical and _is_past(tracked.told_at, REMINDER_SECONDS, now)
+
+
+def _was_told_lately(tracked: Tracked, now: int) -> bool:
+    return tracked.told_at is not None and not _is_past(tracked.told_at, FLAPPING_SECONDS, now)
+
+
+def _is_past(moment: int | None, seconds: int, now: int) -> bool:
+    return moment is not None and now - moment >= seconds * 1_000_000
+
+
+def after_telling(
+    histories: Mapping[str, Tracked], digest: Digest, muted: Iterable[str], now: int
+) -> dict[str, Tracked]:
+    """Return the histories once the digest is queued. The end of a muted condition counts as told."""
+    after = dict(histories)
+    for tracked in (*digest.begun, *digest.lasting):
+        after[tracked.condition.id] = replace(tracked, told=tracked.condition.severity, told_at=now)
+    silenced = [histories[condition_id] for condition_id in muted if condition_id in histories]
+    for tracked in (*digest.ended, *silenced):
+        if tracked.ended_at is not None:
+            after[tracked.condition.id] = replace(tracked, told=None)
+    return after
+
+
+def retry_seconds(earlier_attempts: int) -> int:
+    """Return the pause after an attempt to deliver a message."""
+    return min(RETRY_SECONDS_MIN << earlier_attempts, RETRY_SECONDS_MAX)

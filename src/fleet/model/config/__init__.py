@@ -1,0 +1,1 @@
+"""The settings of the cluster and of one machine."""

@@ -1,0 +1,1 @@
+"""A guest's serial console, screen and keyboard."""

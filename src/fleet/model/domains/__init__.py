@@ -1,0 +1,1 @@
+"""What a hypervisor is told about a guest, and what it reports."""

@@ -1,0 +1,1 @@
+"""When and how a silent node is cut off, and how it returns."""

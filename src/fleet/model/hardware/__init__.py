@@ -1,0 +1,1 @@
+"""A host's cores, huge pages, PCI devices and GPUs."""

@@ -1,0 +1,1 @@
+"""The parts of an instance's request, and its updates."""

@@ -1,0 +1,1 @@
+"""Stored operations: their parameters, progress, waits and limits."""

@@ -1,0 +1,1 @@
+"""Disk snapshots: their chains, policies and lineage."""

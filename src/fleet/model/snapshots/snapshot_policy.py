@@ -1,0 +1,74 @@
+"""A snapshot policy: the schedule of all instances of a namespace, or of the cluster, that have none of their own."""
+
+from dataclasses import dataclass
+from datetime import UTC, tzinfo
+from typing import Final, NamedTuple
+
+from fleet.model.base.daily_window import DAY, DailyWindow
+from fleet.model.input_errors import invalid
+from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
+
+CLUSTER: Final = "*"  # the scope of the cluster's policy; no namespace can have this name
+DAY_SECONDS: Final = 86_400
+MARGIN_SECONDS: Final = 900  # a further copy is not planned for the last minutes of a window, which it could miss
+
+
+class Turn(NamedTuple):
+    """When an instance's next copy may begin, and when the first window closes in which it could have begun."""
+
+    opens_at_us: int
+    due_at_us: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotPolicy:
+    scope: str  # a namespace, or `CLUSTER`
+    every_seconds: int = 0
+    keep: int = KEEP_DEFAULT
+    window: str = ""  # empty: at any time
+    zone: tzinfo = UTC  # `str` gives its name
+
+    @property
+    def namespace(self) -> str | None:
+        return None if self.scope == CLUSTER else self.scope
+
+    @property
+    def daily_window(self) -> DailyWindow | None:
+        return DailyWindow.parse(self.window, self.zone) if self.window else None
+
+    def check(self) -> None:
+        """Raise InvalidRequest unless its values, each of which is valid, make a policy together."""
+        if not self.every_seconds:
+            raise invalid("every_seconds", "is required for a new policy")
+        if self.window and self.every_seconds > DAY_SECONDS and self.every_seconds % DAY_SECONDS:
+            raise invalid("every_seconds", "must be whole days, or less than a day, because the window opens daily")
+
+    def may_begin(self, at_us: int) -> bool:
+        window = self.daily_window
+        return window is None or window.is_open(at_us)
+
+    def turn(self, *, last_at_us: int | None, since_us: int, now_us: int) -> Turn | None:
+        """None: it has no window.
+
+        `last_at_us` is when the instance's last good scheduled copy was requested. No window that closed before
+        `since_us` counts as missed.
+        """
+        window = self.daily_window
+        if window is None:
+            return None
+        earliest_us = since_us
+        if last_at_us is not None and last_at_us <= now_us:  # a later one is from a clock that was ahead
+            earliest_us = max(since_us, self._next_after(window, last_at_us))
+        coming = window.first_from(max(earliest_us, now_us))
+        return Turn(max(coming.opens_at_us, earliest_us), window.first_from(earliest_us).closes_at_us)
+
+    def _next_after(self, window: DailyWindow, last_at_us: int) -> int:
+        """Days are counted from window to window, so that neither a late copy nor summer time costs a night."""
+        days = self.every_seconds // DAY_SECONDS
+        if days:
+            return window.on(window.last_until(last_at_us).day + days * DAY).opens_at_us
+        next_at_us = last_at_us + self.every_seconds * 1_000_000
+        margin_us = min(self.every_seconds, MARGIN_SECONDS) * 1_000_000
+        opening = window.first_from(next_at_us)
+        is_too_late = opening.opens_at_us < last_at_us and next_at_us + margin_us > opening.closes_at_us
+        return opening.closes_at_us if is_too_late else next_at_us

@@ -1,0 +1,1 @@
+"""Storage pools, and what happens to the disks in them."""

@@ -1,0 +1,84 @@
+"""What an evacuation does with each disk. A disk is *reachable* if another node has the storage of its pool."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, fields
+from enum import StrEnum
+from typing import Any, Final
+
+from fleet.model.disks import ROOT, Disk
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+
+
+class DiskAction(StrEnum):
+    KEPT = "kept"  # reachable, and used as it is
+    SET_ASIDE = "set_aside"  # reachable, but the snapshot's disk takes its place
+    RESTORED = "restored"  # unreachable, and comes from the snapshot
+    ADDED = "added"  # removed since the snapshot, and comes from it
+    REBUILT = "rebuilt"  # an unreachable root disk that comes from the image
+    BLANK = "blank"  # an unreachable data disk that comes empty
+    STRANDED = "stranded"  # unreachable, and nothing replaces it, so the instance stays lost
+
+
+FROM_SNAPSHOT: Final = (DiskAction.SET_ASIDE, DiskAction.RESTORED, DiskAction.ADDED)
+
+DiskActions = Mapping[Disk, DiskAction]
+"""The disks as they are afterwards, the root disk first."""
+
+
+def decide(
+    disks: Sequence[Disk],
+    reachable: Collection[str],
+    snapshot: DiskSnapshot | None,
+    *,
+    rebuild: bool,
+    namesakes: Collection[str] = (),
+) -> DiskActions:
+    """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks.
+
+    `namesakes` are the disks that only share a name with a disk of the snapshot. If reachable, they are kept.
+    """
+    if all(disk.pool in reachable for disk in disks):
+        return dict.fromkeys(disks, DiskAction.KEPT)
+    root, *data_disks = disks
+    spared = {disk.name for disk in data_disks if disk.name in namesakes and disk.pool in reachable}
+    installed = snapshot.disk_contents.keys() - spared if snapshot else set()
+    afterwards = (root, *snapshot.merged_with(data_disks, installed)) if snapshot else disks
+    present = {disk.name for disk in disks}
+    actions = {}
+    for disk in afterwards:
+        if disk.name not in present:
+            actions[disk] = DiskAction.ADDED
+        elif disk.name in installed:
+            actions[disk] = DiskAction.SET_ASIDE if disk.pool in reachable else DiskAction.RESTORED
+        elif disk.pool in reachable:
+            actions[disk] = DiskAction.KEPT
+        elif snapshot or rebuild:
+            actions[disk] = DiskAction.REBUILT if disk.name == ROOT else DiskAction.BLANK
+        else:
+            actions[disk] = DiskAction.STRANDED
+    return actions
+
+
+def having(actions: DiskActions, *wanted: DiskAction) -> tuple[Disk, ...]:
+    return tuple(disk for disk, action in actions.items() if action in wanted)
+
+
+def names(actions: DiskActions, *wanted: DiskAction) -> tuple[str, ...]:
+    return tuple(disk.name for disk in having(actions, *wanted))
+
+
+def data_disks_of(actions: DiskActions) -> tuple[Disk, ...]:
+    return tuple(disk for disk in actions if disk.name != ROOT)
+
+
+def shared_pools(actions: DiskActions) -> frozenset[str]:
+    """Return the pools in which the destination must see the guest's files."""
+    return frozenset(disk.pool for disk in having(actions, DiskAction.KEPT, DiskAction.SET_ASIDE))
+
+
+def to_json(actions: DiskActions) -> list[dict[str, Any]]:
+    return [{**asdict(disk), "fate": str(action)} for disk, action in actions.items()]
+
+
+def from_json(entries: Iterable[Mapping[str, Any]]) -> DiskActions:
+    return {Disk(*(entry[field.name] for field in fields(Disk))): DiskAction(entry["fate"]) for entry in entries}

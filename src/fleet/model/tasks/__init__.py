@@ -1,0 +1,1 @@
+"""Work that moves many instances, such as a drain or a maintenance."""

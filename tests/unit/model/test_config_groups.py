@@ -1,6 +1,0 @@
-from fleet.model.cluster_config import CLUSTER_KEYS
-from fleet.model.config_groups import CLUSTER_GROUPS
-
-
-def test_each_cluster_key_is_in_one_group() -> None:
-    assert sorted(key for group in CLUSTER_GROUPS for key in group.keys) == sorted(CLUSTER_KEYS)
