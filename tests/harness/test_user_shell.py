@@ -39,7 +39,7 @@ SAMPLE = (
     f"{__file__}::test_process_has_nothing_of_the_shell",
     "tests/unit/cli/test_app.py::test_no_command_prints_full_help",
     "tests/unit/cli/test_app.py::test_help_exits_0",
-    "tests/unit/cli/test_output.py",
+    "tests/unit/cli/printing/test_output.py",
     "tests/unit/client/test_credentials.py",
 )
 

@@ -14,7 +14,7 @@ READERS = {"of", "are_in", "to_json", "model_copy"}
 WRITERS = {"NewParams", "patch_params"}
 KEY_IN_SQL = re.compile(r"""\b(params|details)(, JSON_OBJECT\(\)\))?, '(\$\.)?\w""")
 # The `details` of GPUs and the `params` of commands are something else. A revision knows no types.
-OTHER_FILES = re.compile(r"/measure/|/migrations/|gpu|/cli/(flags|completion)\.py")
+OTHER_FILES = re.compile(r"/measure/|/migrations/|gpu|/cli/\w+/(flags|completion)\.py")
 OTHER_OWNERS = re.compile(r"(card|unit|reported)$")
 GPU_TABLE = "iommu_group"
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from fleet.cli.request_file import size_mib
+from fleet.cli.instances.request_file import size_mib
 from fleet.model.base.arch import effective_arch, parse_arch
 from fleet.model.errors import InvalidRequest
 from fleet.model.hardware.gpu import (

@@ -4,10 +4,10 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final
 
-from fleet.cli.command_words import Words
+from fleet.cli.completion.command_words import Words
 from tools.reference.cli import command_tree
 
-COMMAND: Final = "python -m tools.reference.command_words > src/fleet/cli/command_words.json"
+COMMAND: Final = "python -m tools.reference.command_words > src/fleet/cli/completion/command_words.json"
 
 
 def table() -> str:

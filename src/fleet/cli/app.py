@@ -16,12 +16,12 @@ from typer.models import CommandInfo
 
 import fleet
 from fleet.cli import alias
-from fleet.cli.encodings import make_lenient
-from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
-from fleet.cli.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
-from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
-from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
+from fleet.cli.parsing.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
+from fleet.cli.parsing.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
+from fleet.cli.printing.encodings import make_lenient
+from fleet.cli.printing.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
+from fleet.cli.printing.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import ApiTooOld, InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
 from fleet.client.credentials import URL_DEFAULT
@@ -282,7 +282,7 @@ def report_error(error: Exception, *, as_json: bool, verbose: bool = False) -> i
 
 def _refusal_text(refusal: CliRefusal, brief_width: int | None) -> tuple[str, str]:
     """Return the message and the hint. Without a width, they have every detail."""
-    from fleet.cli.brief_refusal import brief_lines, is_refused_placement
+    from fleet.cli.printing.brief_refusal import brief_lines, is_refused_placement
 
     document = refusal.document
     message = str(refusal)

@@ -21,6 +21,6 @@ def main() -> None:
 def _complete_for_bash() -> bool:
     if os.environ.get("_FLEET_COMPLETE") != "complete_bash":
         return False
-    from fleet.cli import bash_completion
+    from fleet.cli.completion import bash_completion
 
     return bash_completion.answer(os.environ)

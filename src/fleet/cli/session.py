@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from fleet.cli.outcome import Misused
-from fleet.cli.output import Output, note
+from fleet.cli.printing.output import Output, note
 
 if TYPE_CHECKING:
     from fleet.client import Client

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any, Final
 
-from fleet.cli import output
-from fleet.cli.flags import pairs
 from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.parsing.flags import pairs
+from fleet.cli.printing import output
+from fleet.cli.printing.steps import steps
 from fleet.cli.session import CliContext
-from fleet.cli.steps import steps
 from fleet.client import ClientError
 from fleet.client.routes import without_none
 from fleet.client.waiting import poll

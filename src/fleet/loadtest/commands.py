@@ -7,7 +7,7 @@ from typing import Annotated
 from typer import Argument, Exit
 
 from fleet.cli.outcome import DONE, REFUSED, Misused
-from fleet.cli.output import note
+from fleet.cli.printing.output import note
 from fleet.cli.session import CliContext
 from fleet.loadtest.options import ReplayOptions, SimulateOptions
 

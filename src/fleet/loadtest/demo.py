@@ -10,10 +10,10 @@ from urllib.request import urlopen
 
 from rich.console import Console
 
-from fleet.cli.brief_refusal import brief_lines
 from fleet.cli.outcome import Unexpected
-from fleet.cli.output import echo
-from fleet.cli.steps import steps
+from fleet.cli.printing.brief_refusal import brief_lines
+from fleet.cli.printing.output import echo
+from fleet.cli.printing.steps import steps
 from fleet.loadtest import report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, events_of

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from fleet.cli.flags import Commands
-from fleet.cli.output import console, echo
+from fleet.cli.parsing.flags import Commands
+from fleet.cli.printing.output import console, echo
 from fleet.trial.devmode import power, run, running, why_no_hosts
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 

@@ -12,9 +12,9 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError, ValidationInfo
 
-from fleet.cli.file_text import decode
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note
+from fleet.cli.parsing.file_text import decode
+from fleet.cli.printing.output import note
 from fleet.client.errors import reason
 from fleet.model.hardware.gpu import parse_kind
 from fleet.model.hardware.gpu_report import MODEL_CHARACTERS_MAX, UNITS_MAX

@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 
 from typer import Option
 
-from fleet.cli.candidates import strategies as installed
-from fleet.cli.durations import duration_option
+from fleet.cli.completion.candidates import strategies as installed
+from fleet.cli.parsing.durations import duration_option
 from fleet.trial.options import DatabaseUrl, RedisUrl
 
 MIX = "2x4096x40=4,4x8192x80=3,8x16384x160=2,16x65536x320=1,32x131072x640=1"

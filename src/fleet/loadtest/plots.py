@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from fleet.cli.output import printable
+from fleet.cli.printing.output import printable
 from fleet.loadtest.report import LABELS, Document
 from fleet.simulation.figures import BANDS
 from fleet.simulation.run import RunResult

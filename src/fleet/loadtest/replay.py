@@ -12,9 +12,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.cli import output
 from fleet.cli.outcome import Unexpected
-from fleet.cli.steps import steps
+from fleet.cli.printing import output
+from fleet.cli.printing.steps import steps
 from fleet.client import ClientError, Unreachable
 from fleet.loadtest import openb, plots, report
 from fleet.loadtest.client import AdminClient

@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from fleet.cli.output import echo, printable
+from fleet.cli.printing.output import echo, printable
 from fleet.simulation.compare import Estimate
 from fleet.simulation.scenario import SECOND_US
 from fleet.simulation.tally import UsagePoint

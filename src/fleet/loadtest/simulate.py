@@ -10,10 +10,10 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, Field, StrictInt, TypeAdapter, ValidationError
 
-from fleet.cli import output
 from fleet.cli.outcome import Misused
-from fleet.cli.sizes import parse_sizes
-from fleet.cli.steps import steps
+from fleet.cli.parsing.sizes import parse_sizes
+from fleet.cli.printing import output
+from fleet.cli.printing.steps import steps
 from fleet.client.errors import reason
 from fleet.config.plain_file import read_plain
 from fleet.loadtest import openb, plots, report

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from fleet.cli.outcome import Unexpected
-from fleet.cli.output import console, echo
+from fleet.cli.printing.output import console, echo
 from fleet.client import ClientError
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.nodes.trial_node import TRIAL_LABELS

@@ -14,7 +14,7 @@ from typing import Final
 
 import psutil
 
-from fleet.cli.output import abridge
+from fleet.cli.printing.output import abridge
 from fleet.trial import die_with_parent
 
 STOP_SECONDS_MAX: Final = 10.0

@@ -15,10 +15,10 @@ from daemons.api import DAEMON
 from fleet.api.metrics import CERTIFICATE_EXPIRY
 from fleet.cli.app import run
 from fleet.cli.commands.config import settings_of
+from fleet.cli.console.websocket import open_websocket
 from fleet.cli.outcome import CliRefusal
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.printing.output import Output, OutputFormat
 from fleet.cli.session import CliContext
-from fleet.cli.websocket import open_websocket
 from tests.servers import wait_until
 from tests.support.api.certificates import certificate_until, write_pair
 from tests.support.api.served import ANSWER_SECONDS_MAX

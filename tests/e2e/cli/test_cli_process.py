@@ -110,7 +110,7 @@ def test_completion_lists_names_without_heavy_imports(fleet, process_environment
     }
     program = """
 import os, sys
-from fleet.cli import candidates
+from fleet.cli.completion import candidates
 from fleet.cli.app import run
 candidates.TIMEOUT_SECONDS = 60
 for words in sys.argv[1:]:
@@ -131,8 +131,8 @@ assert not {"pydantic", "numpy", "sqlalchemy", "yaml", "rich.console", "fleet.cl
 @pytest.mark.parametrize(
     ("line", "command_module", "unused"),
     [
-        ("instance list", "instance_reading", {"fleet.cli.instance_text", "rich.console"}),
-        ("instance list --json", "instance_reading", {"fleet.cli.instance_text", "rich.console"}),
+        ("instance list", "instance_reading", {"fleet.cli.instances.instance_text", "rich.console"}),
+        ("instance list --json", "instance_reading", {"fleet.cli.instances.instance_text", "rich.console"}),
         ("operation list --csv", "operation", {"rich.console"}),
     ],
 )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.cli import question
+from fleet.cli.printing import question
 from tests.support.api.cli_setup import created, room  # noqa: F401
 
 

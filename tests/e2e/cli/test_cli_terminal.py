@@ -7,7 +7,7 @@ from tests.support.api.cli_setup import created, room  # noqa: F401 - a fixture
 
 @pytest.fixture
 def terminal(monkeypatch):
-    monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 120)
+    monkeypatch.setattr("fleet.cli.printing.output.terminal_width", lambda _stream: 120)
 
 
 def fields_of(ended):

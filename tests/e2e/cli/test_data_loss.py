@@ -143,7 +143,7 @@ def test_tenant_is_asked_and_deletes_only_what_it_has_confirmed(
         admin.call("PATCH", f"/instances/{second['uuid']}", {"name": "web"}).raise_for_status()
         return True
 
-    monkeypatch.setattr("fleet.cli.question.agrees", swap_names_and_agree)
+    monkeypatch.setattr("fleet.cli.printing.question.agrees", swap_names_and_agree)
 
     assert on_terminal("--as shop --key-file key instance delete web").code == 0
     assert (state_of(fleet, first), state_of(fleet, second)) == ("deleting", "creating")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.cli import names
+from fleet.cli.instances import names
 from tests.support.api.cli_setup import created
 from tests.support.api.served import served_on
 

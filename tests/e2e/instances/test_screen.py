@@ -14,7 +14,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from fleet.agent import attach
-from fleet.cli.vnc_login import WRONG_PASSWORDS_MAX, response_to
+from fleet.cli.console.vnc_login import WRONG_PASSWORDS_MAX, response_to
 from fleet.model.console.display import NoScreen
 from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
 from fleet.model.domains.driver_errors import Fault, HypervisorError

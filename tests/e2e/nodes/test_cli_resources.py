@@ -34,7 +34,7 @@ def line_of(ended: Ended, name: str) -> str:
 def test_narrow_table_shows_free_and_total(
     fleet: Callable[..., Ended], node: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 80)
+    monkeypatch.setattr("fleet.cli.printing.output.terminal_width", lambda _stream: 80)
 
     ended = fleet("resources")
 

@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.cli import question
+from fleet.cli.printing import question
 from tests.support.api.served import Fleet, Served
 
 

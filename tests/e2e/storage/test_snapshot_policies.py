@@ -114,5 +114,5 @@ def test_coverage_is_in_natural_order_only_on_a_terminal(
         return [word for word in fleet("snapshot", "coverage").out.split() if word.startswith("web-")]
 
     assert names() == ["web-10", "web-2"]
-    monkeypatch.setattr("fleet.cli.output.terminal_width", lambda _stream: 120)
+    monkeypatch.setattr("fleet.cli.printing.output.terminal_width", lambda _stream: 120)
     assert names() == ["web-2", "web-10"]

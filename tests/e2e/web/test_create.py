@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from fleet.cli.commands.instance import create
-from fleet.cli.field_names import API_NAMES
-from fleet.cli.flags import spread
+from fleet.cli.parsing.flags import spread
+from fleet.cli.printing.field_names import API_NAMES
 from tests.e2e.web.steps import MARKUP
 from tests.hypervisor.image_files import digest, qcow2
 from tests.support.api.served import As, Names, Served

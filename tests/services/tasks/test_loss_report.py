@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.cli.loss_report import show_survival
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.capacity.loss_report import show_survival
+from fleet.cli.printing.output import Output, OutputFormat
 from fleet.model.errors import Conflict, NotFound
 from fleet.services.tasks import loss_report
 from tests.support.ledger import fleet_setup

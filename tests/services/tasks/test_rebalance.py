@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.refusal_text import remedy_lines
+from fleet.cli.printing.refusal_text import remedy_lines
 from fleet.client import Client, Response
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import instances

@@ -12,7 +12,7 @@ from pathlib import Path
 from PIL import Image
 from websockets.sync.client import ClientConnection, connect
 
-from fleet.cli.duplex_tls import DuplexTlsSocket
+from fleet.cli.console.duplex_tls import DuplexTlsSocket
 
 SECONDS_MAX = 60
 RAW = 0

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from fleet.cli.decide import decide_files
+from fleet.cli.capacity.decide import decide_files
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database

@@ -13,8 +13,8 @@ from fleet.api.routers.events import RenderedEvent
 from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.api.tenant_view import VIEWS, TenantView, describes_placements
 from fleet.cli.commands import placement
-from fleet.cli.event_text import print_events
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.monitoring.event_text import print_events
+from fleet.cli.printing.output import Output, OutputFormat
 from fleet.services.scheduling import redaction
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import typer
 
-from fleet.cli import candidates
 from fleet.cli.app import SHORTCUTS, app, run
+from fleet.cli.completion import candidates
 from fleet.cli.outcome import REFUSED, UNREACHABLE, USAGE
 from fleet.client import credentials
 from fleet.placement.stage import all_strategies

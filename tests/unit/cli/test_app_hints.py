@@ -8,7 +8,7 @@ import typer
 
 import fleet
 from fleet.cli.app import COMMANDS, app
-from fleet.cli.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
+from fleet.cli.parsing.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
 
 HINT = re.compile(rf"""(?:[`"]|: |; )fleet ((?:{"|".join(COMMANDS)}) [^`";,\n]*)""")
 

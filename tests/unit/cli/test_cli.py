@@ -9,7 +9,7 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.cli.commands.placement import InstanceOptions
-from fleet.cli.refusal_text import describe_refusal
+from fleet.cli.printing.refusal_text import describe_refusal
 from fleet.client import Client, Response
 from fleet.model.errors import RateLimited
 from fleet.release import RELEASE

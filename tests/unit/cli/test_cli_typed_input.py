@@ -5,8 +5,8 @@ import json
 import pytest
 
 from fleet.cli import app
+from fleet.cli.instances.request_file import read_json_option, read_request, read_ssh_keys
 from fleet.cli.outcome import Misused
-from fleet.cli.request_file import read_json_option, read_request, read_ssh_keys
 from fleet.client import Client, UnexpectedResponse, Unreachable
 from fleet.config.fence_file import read_fence_file
 from fleet.config.plain_file import read_plain

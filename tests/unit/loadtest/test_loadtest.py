@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.output import console
+from fleet.cli.printing.output import console
 from fleet.loadtest.live import in_real_time
 from fleet.loadtest.report import Report
 from fleet.simulation.driver import LoadDriver, RefusedTask

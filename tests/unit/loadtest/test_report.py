@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.output import console
+from fleet.cli.printing.output import console
 from fleet.client import Response
 from fleet.loadtest import plots, report
 from fleet.loadtest.live import LiveRun

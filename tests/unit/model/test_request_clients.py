@@ -10,10 +10,10 @@ from typing import NamedTuple
 import yaml
 
 from fleet.api.instance_schemas import InstanceAnswer, VirtualHardwareAnswer
-from fleet.cli import request_file
 from fleet.cli.commands.instance import create
-from fleet.cli.field_names import API_NAMES
-from fleet.cli.flags import spread
+from fleet.cli.instances import request_file
+from fleet.cli.parsing.flags import spread
+from fleet.cli.printing.field_names import API_NAMES
 from fleet.client import Instance
 from fleet.client.instances import InstanceFields
 from fleet.model.request import InstanceRequest
@@ -65,7 +65,7 @@ class Client(NamedTuple):
 
 CLIENTS = {
     "the command line": Client("cli/commands/placement.py", command_line, ["metadata"]),  # `--file` has it
-    "a request file": Client("cli/request_file.py", request_files),
+    "a request file": Client("cli/instances/request_file.py", request_files),
     "the web console": Client("web/views/create.js", web_console),
     "the Python client": Client("client/instances.py", lambda: {"name", *InstanceFields.__annotations__}),
     # The provider manages guests, and an external instance has none.

@@ -10,9 +10,9 @@ from typing import Annotated, Final
 from typer import Option
 
 import fleet
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
-from fleet.cli.output import warn
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import warn
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 

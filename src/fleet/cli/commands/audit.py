@@ -1,6 +1,6 @@
 """`fleet audit`."""
 
-from fleet.cli.audit_text import AuditOptions, print_audit
+from fleet.cli.monitoring.audit_text import AuditOptions, print_audit
 from fleet.cli.session import CliContext
 
 

@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, Annotated
 
 from typer import Argument, Option
 
-from fleet.cli import completion
 from fleet.cli.commands.disk import InstanceName
-from fleet.cli.flags import CommandGroup
-from fleet.cli.names import resolve_instance
-from fleet.cli.output import warn
+from fleet.cli.completion import completion
+from fleet.cli.instances.names import resolve_instance
+from fleet.cli.operations.waiting import WaitOptions, wait_for
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import warn
 from fleet.cli.session import CliContext
-from fleet.cli.waiting import WaitOptions, wait_for
 
 if TYPE_CHECKING:  # completion loads this module
     from fleet.client import Accepted

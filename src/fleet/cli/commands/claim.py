@@ -6,18 +6,18 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
+from fleet.cli.capacity.resource_option import resource_fields, resource_limits_of, resource_option
 from fleet.cli.commands.namespace import Namespace, namespace_path
-from fleet.cli.durations import duration_option, seconds_of
-from fleet.cli.event_text import EventOptions, show_events
-from fleet.cli.flags import CommandGroup
-from fleet.cli.name_notes import namespace_suggestion
+from fleet.cli.instances.name_notes import namespace_suggestion
+from fleet.cli.monitoring.event_text import EventOptions, show_events
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import Output, warn
-from fleet.cli.refusal_text import reworded
-from fleet.cli.resource_option import resource_fields, resource_limits_of, resource_option
+from fleet.cli.parsing.durations import duration_option, seconds_of
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.parsing.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
+from fleet.cli.printing.output import Output, warn
+from fleet.cli.printing.refusal_text import reworded
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
-from fleet.cli.sorting import SortOptions
 from fleet.client import ApiError, ClientError, NotFound
 from fleet.client.routes import without_none
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 from typer import Option
 
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused, Unexpected
-from fleet.cli.output import console
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import console
 from fleet.cli.session import CliContext
 
 if TYPE_CHECKING:

@@ -15,19 +15,19 @@ from uuid import uuid4
 
 from typer import Argument, Context, Exit, Option
 
-from fleet.cli.audit_text import AuditOptions, print_audit
 from fleet.cli.commands import ledger_upgrade
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
-from fleet.cli.completion import instance_option, node_option
-from fleet.cli.data_loss import Yes
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.flags import CommandGroup
+from fleet.cli.completion.completion import instance_option, node_option
+from fleet.cli.instances.data_loss import Yes
+from fleet.cli.instances.names import is_uuid
 from fleet.cli.ledger_access import open_database, operator
-from fleet.cli.names import is_uuid
+from fleet.cli.monitoring.audit_text import AuditOptions, print_audit
 from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import Output, console, note, warn
-from fleet.cli.question import confirm_loss, has_terminal
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import Output, console, note, warn
+from fleet.cli.printing.question import confirm_loss, has_terminal
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
@@ -202,7 +202,7 @@ def replay_decisions(
     cli: CliContext, last: Annotated[int, Option(min=1, help="The number of decisions")] = 1000, config: Config = None
 ) -> None:
     """Repeat the newest decisions on their stored inputs. Exits 1 if a result differs."""
-    from fleet.cli.steps import steps
+    from fleet.cli.printing.steps import steps
     from fleet.services.explaining.decisions import replay_last
 
     with open_database(config) as database, steps(console(error=True)) as bars:
@@ -462,7 +462,7 @@ def restore_guests(
     Safe to repeat and to interrupt. Exits 1 if a guest is still missing.
     """
     from fleet import bootstrap
-    from fleet.cli import restore_guests as restoring
+    from fleet.cli.snapshots import restore_guests as restoring
     from fleet.ledger.nodes import node_registry
     from fleet.model.errors import NodeNotFound
     from fleet.services.revival.revival import Order

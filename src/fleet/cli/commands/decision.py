@@ -7,16 +7,16 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.candidates import strategies
-from fleet.cli.completion import instance_option
-from fleet.cli.event_text import print_events
-from fleet.cli.flags import CommandGroup
-from fleet.cli.names import resolve_instance
+from fleet.cli.completion.candidates import strategies
+from fleet.cli.completion.completion import instance_option
+from fleet.cli.instances.names import resolve_instance
+from fleet.cli.monitoring.event_text import print_events
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import Output, OutputFormat, abridge, printable
-from fleet.cli.refusal_text import remedy_lines
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import Output, OutputFormat, abridge, printable
+from fleet.cli.printing.refusal_text import remedy_lines
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.cli.sorting import SortOptions
 from fleet.client.errors import reason
 from fleet.model.scheduling.walk_outcome import WalkOutcome
 
@@ -88,7 +88,7 @@ def decide(
     as_json: Annotated[bool, Option("--json", help="Print JSON (the default)")] = False,
 ) -> None:
     """Make a placement decision from files. The same input always gives the same result. Exits 1 on a refusal."""
-    from fleet.cli.decide import decide_files
+    from fleet.cli.capacity.decide import decide_files
 
     if summary and as_json:
         raise Misused("--summary and --json: keep one of them")

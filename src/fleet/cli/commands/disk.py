@@ -5,16 +5,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion
-from fleet.cli.flags import CommandGroup
-from fleet.cli.names import resolve_instance
+from fleet.cli.completion import completion
+from fleet.cli.instances.names import resolve_instance
+from fleet.cli.operations.waiting import WaitOptions, wait_for
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import warn
-from fleet.cli.question import confirm_loss
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.parsing.sizes import DISK, NEW_DISK, Change
+from fleet.cli.printing.output import warn
+from fleet.cli.printing.question import confirm_loss
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import DISK, NEW_DISK, Change
-from fleet.cli.sorting import SortOptions
-from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.model.disks import ROOT
 from fleet.model.input_errors import shown
 from fleet.model.spelling import suggestion

@@ -11,13 +11,13 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, BadParameter, Option
 
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import console, note, printable, warn
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.parsing.sizes import disk_gb
+from fleet.cli.printing.output import console, note, printable, warn
+from fleet.cli.printing.sorting import SortOptions
+from fleet.cli.printing.steps import Steps, steps
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import disk_gb
-from fleet.cli.sorting import SortOptions
-from fleet.cli.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.file_body import FileBody
 from fleet.client.images import arch_of_file

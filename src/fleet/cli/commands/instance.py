@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli import completion, node_scope
+from fleet.cli.capacity.resource_option import resized_resources, resource_option
 from fleet.cli.commands.cdrom import BootDevice
 from fleet.cli.commands.cdrom import app as cdrom_commands
 from fleet.cli.commands.disk import app as disk_commands
@@ -18,32 +18,33 @@ from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused,
 from fleet.cli.commands.recreate import recreate
 from fleet.cli.commands.screenshot import KEYS_EXAMPLES, keys, screenshot
 from fleet.cli.commands.ssh import ssh
-from fleet.cli.console_log import print_log
-from fleet.cli.data_loss import Yes, confirm_deletes, confirm_fewer_snapshots, must_ask
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.durations import duration_option
-from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
-from fleet.cli.event_text import EventOptions, show_events
-from fleet.cli.flags import CommandGroup
-from fleet.cli.group_create import GroupOptions, create_group, preview_group
-from fleet.cli.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
-from fleet.cli.name_notes import namesake_warnings
-from fleet.cli.names import instance_path, resolve_instance, resolve_source
-from fleet.cli.network_option import merged
+from fleet.cli.completion import completion
+from fleet.cli.console.console_log import print_log
+from fleet.cli.console.escape_key import DEFAULT_ESCAPE, parse_escape_key
+from fleet.cli.instances.data_loss import Yes, confirm_deletes, confirm_fewer_snapshots, must_ask
+from fleet.cli.instances.group_create import GroupOptions, create_group, preview_group
+from fleet.cli.instances.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
+from fleet.cli.instances.name_notes import namesake_warnings
+from fleet.cli.instances.names import instance_path, resolve_instance, resolve_source
+from fleet.cli.instances.pending import follow_pending, follow_room
+from fleet.cli.instances.resize_text import describe_planned_resize, describe_resize, target_size
+from fleet.cli.instances.several_results import Failure, print_results
+from fleet.cli.instances.tag_selection import Tagged, TagOptions, confirm_delete
+from fleet.cli.instances.update_options import UpdateOptions
+from fleet.cli.instances.virtual_hardware import lacks_seed
+from fleet.cli.monitoring.event_text import EventOptions, show_events
+from fleet.cli.networks.network_option import merged
+from fleet.cli.nodes import node_scope
+from fleet.cli.operations.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
-from fleet.cli.output import note, warn
-from fleet.cli.pending import follow_pending, follow_room
-from fleet.cli.question import agrees, has_terminal
-from fleet.cli.refusal_text import REFUSALS, room_lines
-from fleet.cli.resize_text import describe_planned_resize, describe_resize, target_size
-from fleet.cli.resource_option import resized_resources, resource_option
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.parsing.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
+from fleet.cli.printing.output import note, warn
+from fleet.cli.printing.question import agrees, has_terminal
+from fleet.cli.printing.refusal_text import REFUSALS, room_lines
 from fleet.cli.session import CliContext
-from fleet.cli.several_results import Failure, print_results
-from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
-from fleet.cli.tag_selection import Tagged, TagOptions, confirm_delete
-from fleet.cli.update_options import UpdateOptions
-from fleet.cli.virtual_hardware import lacks_seed
-from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
@@ -345,7 +346,7 @@ def rescue(
     ] = None,
 ) -> None:
     """Boot a stopped instance from a temporary disk, with its own disks beside it. A stop ends the rescue."""
-    from fleet.cli.request_file import read_ssh_keys
+    from fleet.cli.instances.request_file import read_ssh_keys
 
     keys = [key for source in ssh_key or () for key in read_ssh_keys(source)]
     _change(cli, [instance], waiting.for_a_disk(), "/rescue", {"image": image, "ssh_keys": keys})
@@ -424,7 +425,7 @@ def show_console(
     escape_key = DEFAULT_ESCAPE if escape is None else parse_escape_key(escape)
     found = cli.api.get(instance_path(cli, instance))
     if attach:
-        from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
+        from fleet.cli.console.attach import attach_terminal  # the other commands start faster without `websockets`
 
         attach_terminal(cli, found, escape_key)
     else:
@@ -442,7 +443,7 @@ def screen(
     port: Annotated[int | None, Option(min=1, max=65535, help="The loopback port; by default a free one")] = None,
 ) -> None:
     """Serve the guest's screen to a VNC viewer on this machine, with a one-time password."""
-    from fleet.cli.screen import serve_screen  # the other commands start faster without `websockets`
+    from fleet.cli.console.screen import serve_screen  # the other commands start faster without `websockets`
 
     serve_screen(cli, cli.api.get(instance_path(cli, instance)), port or 0)
 

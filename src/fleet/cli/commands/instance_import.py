@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli import completion
-from fleet.cli.data_disk_option import option_disks
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.flags import pairs
-from fleet.cli.instance_text import print_screen
-from fleet.cli.names import split
+from fleet.cli.completion import completion
+from fleet.cli.instances.data_disk_option import option_disks
+from fleet.cli.instances.instance_text import print_screen
+from fleet.cli.instances.names import split
+from fleet.cli.instances.virtual_hardware import VirtualHardwareOptions
 from fleet.cli.outcome import REFUSED, Misused
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.flags import pairs
+from fleet.cli.parsing.sizes import MEMORY
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import MEMORY
-from fleet.cli.virtual_hardware import VirtualHardwareOptions
 from fleet.client.routes import without_none
 from fleet.names import SYSTEM, qualified
 

@@ -5,15 +5,16 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import candidates, completion, node_scope
-from fleet.cli.guest_endpoint import endpoint_of
-from fleet.cli.name_notes import note_unknown_node
-from fleet.cli.names import instance_path, name_as_typed, split
-from fleet.cli.output import note
-from fleet.cli.pending import print_waits
+from fleet.cli.completion import candidates, completion
+from fleet.cli.instances.guest_endpoint import endpoint_of
+from fleet.cli.instances.name_notes import note_unknown_node
+from fleet.cli.instances.names import instance_path, name_as_typed, split
+from fleet.cli.instances.pending import print_waits
+from fleet.cli.instances.state_text import describe_state
+from fleet.cli.nodes import node_scope
+from fleet.cli.printing.output import note
+from fleet.cli.printing.sorting import BY_NAME, SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import BY_NAME, SortOptions
-from fleet.cli.state_text import describe_state
 from fleet.model.base.short_ids import shortened
 
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
@@ -63,7 +64,7 @@ def _brief_row(cli: CliContext, instance: Mapping[str, Any]) -> dict[str, Any]:
 
 def show(cli: CliContext, instance: Instance) -> None:
     """Show an instance's state, uptime, addresses, size, disks and last snapshot. --verbose shows every field."""
-    from fleet.cli.instance_text import print_instance, print_login
+    from fleet.cli.instances.instance_text import print_instance, print_login
 
     found = cli.api.get(instance_path(cli, instance))
     print_instance(cli, found)

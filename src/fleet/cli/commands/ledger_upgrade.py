@@ -11,7 +11,7 @@ from typer import Argument, Exit, Option
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.ledger_access import open_database
 from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import note, warn
+from fleet.cli.printing.output import note, warn
 from fleet.cli.session import CliContext
 
 if TYPE_CHECKING:

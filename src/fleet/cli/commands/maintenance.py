@@ -5,12 +5,12 @@ from typing import Annotated
 
 from typer import Argument, Exit, Option
 
-from fleet.cli import completion
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.durations import duration_option
-from fleet.cli.flags import CommandGroup, pairs
+from fleet.cli.completion import completion
 from fleet.cli.outcome import REFUSED
-from fleet.cli.output import Output, warn
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup, pairs
+from fleet.cli.printing.output import Output, warn
 from fleet.cli.session import CliContext
 from fleet.client import NotFound
 from fleet.client.records import Maintenance

@@ -6,16 +6,16 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from fleet.cli.durations import duration_option
-from fleet.cli.event_text import EventOptions, show_events
-from fleet.cli.flags import CommandGroup
-from fleet.cli.output import warn
-from fleet.cli.quota_text import print_quota
-from fleet.cli.rate_options import RateOptions
-from fleet.cli.resource_option import resource_limits_of
-from fleet.cli.secret_text import Bare, print_secret
+from fleet.cli.capacity.quota_text import print_quota
+from fleet.cli.capacity.resource_option import resource_limits_of
+from fleet.cli.instances.rate_options import RateOptions
+from fleet.cli.monitoring.event_text import EventOptions, show_events
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import warn
+from fleet.cli.printing.secret_text import Bare, print_secret
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions
 from fleet.client import ApiError, NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS

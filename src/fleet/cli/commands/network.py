@@ -6,13 +6,13 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion
-from fleet.cli.flags import CommandGroup, one_of
+from fleet.cli.completion import completion
+from fleet.cli.networks.subnet_options import SETTINGS, VERSIONS, subnet_changes
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note, warn
+from fleet.cli.parsing.flags import CommandGroup, one_of
+from fleet.cli.printing.output import note, warn
+from fleet.cli.printing.sorting import BY_NAME, SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import BY_NAME, SortOptions
-from fleet.cli.subnet_options import SETTINGS, VERSIONS, subnet_changes
 from fleet.client import NotFound
 from fleet.client.records import Network
 from fleet.client.routes import segment, without_none

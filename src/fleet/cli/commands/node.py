@@ -12,25 +12,26 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli import completion, node_scope
+from fleet.cli.capacity.resource_option import resource_fields, resource_option
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.task import Wait, report
-from fleet.cli.data_loss import Yes, must_ask
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.durations import duration_option
-from fleet.cli.event_text import EventOptions, show_events
-from fleet.cli.flags import CommandGroup, pairs
-from fleet.cli.hardware_text import print_hardware
-from fleet.cli.names import announce_foreign, resolve_instance, resolve_source
-from fleet.cli.node_text import BLOCK_STATES, describe_node_state, lacks_worker, node_summary
+from fleet.cli.completion import completion
+from fleet.cli.instances.data_loss import Yes, must_ask
+from fleet.cli.instances.names import announce_foreign, resolve_instance, resolve_source
+from fleet.cli.monitoring.event_text import EventOptions, show_events
+from fleet.cli.nodes import node_scope
+from fleet.cli.nodes.hardware_text import print_hardware
+from fleet.cli.nodes.node_text import BLOCK_STATES, describe_node_state, lacks_worker, node_summary
+from fleet.cli.nodes.pool_text import print_pools
 from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
-from fleet.cli.pool_text import print_pools
-from fleet.cli.question import confirm_loss, has_terminal
-from fleet.cli.resource_option import resource_fields, resource_option
-from fleet.cli.secret_text import Bare, print_secret
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup, pairs
+from fleet.cli.printing.output import Output, OutputFormat, abridge, note, print_error
+from fleet.cli.printing.question import confirm_loss, has_terminal
+from fleet.cli.printing.secret_text import Bare, print_secret
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
 from fleet.model.capacity.resources import DIMENSIONS

@@ -5,9 +5,9 @@ from typing import Annotated, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.durations import mute_time
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED
+from fleet.cli.parsing.durations import mute_time
+from fleet.cli.parsing.flags import CommandGroup
 from fleet.cli.session import CliContext
 
 POLL_SECONDS: Final = 1.0

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli.commands.config import Config, settings_of
-from fleet.cli.flags import CommandGroup, one_of
 from fleet.cli.ledger_access import open_database, operator
 from fleet.cli.outcome import REFUSED
+from fleet.cli.parsing.flags import CommandGroup, one_of
 from fleet.cli.session import CliContext
 from fleet.model.base.timestamps import iso
 

@@ -4,14 +4,14 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli.completion import instance_option, node_option
-from fleet.cli.data_loss import Yes, confirm_deletes, must_ask
-from fleet.cli.durations import duration_option
-from fleet.cli.flags import CommandGroup
-from fleet.cli.name_notes import note_unknown_node
-from fleet.cli.names import name_as_typed, resolve_instance
+from fleet.cli.completion.completion import instance_option, node_option
+from fleet.cli.instances.data_loss import Yes, confirm_deletes, must_ask
+from fleet.cli.instances.name_notes import note_unknown_node
+from fleet.cli.instances.names import name_as_typed, resolve_instance
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.cli.sorting import SortOptions
 from fleet.model.base.short_ids import shortened
 from fleet.model.base.timestamps import format_duration
 from fleet.model.lifecycle import OperationKind, OperationState

@@ -7,27 +7,24 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.brief_refusal import brief_lines
-from fleet.cli.candidates import strategies
+from fleet.cli.capacity.loss_report import show_survival
+from fleet.cli.capacity.recovery_forecast import print_obstacles, read_forecast, show_forecast
+from fleet.cli.capacity.resource_option import resized_resources, resource_fields, resource_option
 from fleet.cli.commands.decision import print_remedies
-from fleet.cli.completion import images, instance_option, node_option, nodes, pools, snapshots
-from fleet.cli.data_disk_option import DATA_DISK, option_disks
-from fleet.cli.dry_run import ExitCode
-from fleet.cli.durations import duration_option
-from fleet.cli.event_text import describe_rule
-from fleet.cli.field_names import API_NAMES
-from fleet.cli.flags import pairs
-from fleet.cli.loss_report import show_survival
-from fleet.cli.names import find_snapshot, resolve_instance, split
-from fleet.cli.network_option import LISTS, network_fields
+from fleet.cli.completion.candidates import strategies
+from fleet.cli.completion.completion import images, instance_option, node_option, nodes, pools, snapshots
+from fleet.cli.instances.data_disk_option import DATA_DISK, option_disks
+from fleet.cli.instances.names import find_snapshot, resolve_instance, split
+from fleet.cli.instances.rate_options import RateOptions
+from fleet.cli.instances.resize_text import target_size
+from fleet.cli.instances.virtual_hardware import VIRTUAL_HARDWARE_OPTIONS, VirtualHardwareOptions, merge_options
+from fleet.cli.monitoring.event_text import describe_rule
+from fleet.cli.networks.network_option import LISTS, network_fields
 from fleet.cli.outcome import REFUSED, Misused
-from fleet.cli.output import Output, warn
-from fleet.cli.rate_options import RateOptions
-from fleet.cli.recovery_forecast import print_obstacles, read_forecast, show_forecast
-from fleet.cli.resize_text import target_size
-from fleet.cli.resource_option import resized_resources, resource_fields, resource_option
-from fleet.cli.session import CliContext
-from fleet.cli.sizes import (
+from fleet.cli.parsing.dry_run import ExitCode
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import pairs
+from fleet.cli.parsing.sizes import (
     DISK,
     MAX_MEMORY,
     MEMORY,
@@ -39,7 +36,10 @@ from fleet.cli.sizes import (
     new_cpus,
     parse_sizes,
 )
-from fleet.cli.virtual_hardware import VIRTUAL_HARDWARE_OPTIONS, VirtualHardwareOptions, merge_options
+from fleet.cli.printing.brief_refusal import brief_lines
+from fleet.cli.printing.field_names import API_NAMES
+from fleet.cli.printing.output import Output, warn
+from fleet.cli.session import CliContext
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.capacity.resources import (
@@ -155,7 +155,7 @@ class InstanceOptions(RateOptions, ConstraintOptions, VirtualHardwareOptions, Gu
 
     def body(self, min_disk_of: Callable[[object], int] = lambda _image: 0) -> dict[str, Any]:
         """Return the body of `POST /instances`."""
-        from fleet.cli.request_file import read_json_option, read_request, read_ssh_keys, read_user_data
+        from fleet.cli.instances.request_file import read_json_option, read_request, read_ssh_keys, read_user_data
 
         given = without_none(**asdict(self))
         body = read_request(given.pop("file")) if self.file else {}

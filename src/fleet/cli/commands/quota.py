@@ -6,14 +6,14 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
+from fleet.cli.capacity.quota_text import amounts_of, print_quota
+from fleet.cli.capacity.resource_option import resource_fields, resource_option
 from fleet.cli.commands.namespace import Namespace, namespace_path
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
-from fleet.cli.quota_text import amounts_of, print_quota
-from fleet.cli.resource_option import resource_fields, resource_option
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.parsing.sizes import InvalidValue, absolute, new_cpus, new_disk_gb, new_memory_mb
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import InvalidValue, absolute, new_cpus, new_disk_gb, new_memory_mb
-from fleet.cli.sorting import SortOptions
 from fleet.client.routes import without_none
 from fleet.model.capacity.resources import DIMENSIONS
 

@@ -5,11 +5,11 @@ from typing import Annotated
 from typer import Exit, Option
 
 from fleet.cli.commands.task import Wait, report
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.durations import duration_option
 from fleet.cli.outcome import REFUSED, Misused
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.sizes import InvalidValue
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import InvalidValue
 from fleet.client.routes import without_none
 
 GAIN_HELP = (

@@ -5,14 +5,14 @@ from typing import Annotated, Any
 
 from typer import Exit, Option
 
-from fleet.cli import completion
 from fleet.cli.commands.placement import is_refused, print_explanation
-from fleet.cli.dry_run import ExitCode, require_dry_run
-from fleet.cli.names import find_snapshot
+from fleet.cli.completion import completion
+from fleet.cli.instances.names import find_snapshot
+from fleet.cli.operations.waiting import WaitOptions, wait_for
 from fleet.cli.outcome import REFUSED
-from fleet.cli.output import warn
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.printing.output import warn
 from fleet.cli.session import CliContext
-from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import ApiError
 from fleet.client.routes import without_none
 

@@ -6,8 +6,8 @@ from typing import Annotated, Any, Final
 
 from typer import Option
 
-from fleet.cli.output import Output, abridge, plain
-from fleet.cli.pool_text import print_pools
+from fleet.cli.nodes.pool_text import print_pools
+from fleet.cli.printing.output import Output, abridge, plain
 from fleet.cli.session import CliContext
 from fleet.model.base.timestamps import format_duration
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS

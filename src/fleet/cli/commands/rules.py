@@ -4,9 +4,9 @@ from typing import Annotated, Final
 
 from typer import Exit, Option
 
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED
-from fleet.cli.output import abridge, note
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import abridge, note
 from fleet.cli.session import CliContext
 from fleet.model.scheduling.siblings import APART
 

@@ -8,8 +8,8 @@ from typing import Annotated, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion
-from fleet.cli.names import resolve_instance
+from fleet.cli.completion import completion
+from fleet.cli.instances.names import resolve_instance
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason

@@ -6,21 +6,23 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion, sizes, snapshot_verification
 from fleet.cli.commands import snapshot_policy
-from fleet.cli.data_loss import Yes, must_ask
-from fleet.cli.flags import CommandGroup
-from fleet.cli.names import find_snapshot, instance_path, name_as_typed, split
+from fleet.cli.completion import completion
+from fleet.cli.instances.data_loss import Yes, must_ask
+from fleet.cli.instances.names import find_snapshot, instance_path, name_as_typed, split
+from fleet.cli.instances.several_results import Failure, print_results
+from fleet.cli.instances.tag_selection import Tagged, TagOptions
+from fleet.cli.operations.progress import StatusLine
+from fleet.cli.operations.waiting import WaitOptions, wait_for
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note, warn
-from fleet.cli.progress import StatusLine
-from fleet.cli.question import confirm_loss
-from fleet.cli.refusal_text import REFUSALS
+from fleet.cli.parsing import sizes
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import note, warn
+from fleet.cli.printing.question import confirm_loss
+from fleet.cli.printing.refusal_text import REFUSALS
+from fleet.cli.printing.sorting import BY_NAME, SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.several_results import Failure, print_results
-from fleet.cli.sorting import BY_NAME, SortOptions
-from fleet.cli.tag_selection import Tagged, TagOptions
-from fleet.cli.waiting import WaitOptions, wait_for
+from fleet.cli.snapshots import snapshot_verification
 from fleet.client import UnexpectedResponse
 from fleet.client.errors import reason
 from fleet.client.images import arch_of_file

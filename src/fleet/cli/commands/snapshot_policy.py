@@ -6,14 +6,14 @@ from typing import Annotated, Any, Final
 
 from typer import Option
 
-from fleet.cli.data_loss import Yes, confirm_fewer_snapshots, must_ask
-from fleet.cli.durations import duration_option
-from fleet.cli.flags import CommandGroup
-from fleet.cli.instance_history import minute_text
+from fleet.cli.instances.data_loss import Yes, confirm_fewer_snapshots, must_ask
+from fleet.cli.instances.instance_history import minute_text
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note
+from fleet.cli.parsing.durations import duration_option
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import note
+from fleet.cli.printing.sorting import SortOptions, natural_key
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions, natural_key
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.base.timestamps import format_duration

@@ -10,14 +10,14 @@ from urllib.parse import urlsplit
 
 from typer import Argument, Option
 
-from fleet.cli import completion
-from fleet.cli.guest_endpoint import GuestEndpoint, endpoint_of
-from fleet.cli.login import Login, login_of, ways_to_screen
-from fleet.cli.names import instance_path
+from fleet.cli.completion import completion
+from fleet.cli.instances.guest_endpoint import GuestEndpoint, endpoint_of
+from fleet.cli.instances.login import Login, login_of, ways_to_screen
+from fleet.cli.instances.names import instance_path
+from fleet.cli.instances.state_text import describe_state, state_advice
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note
+from fleet.cli.printing.output import note
 from fleet.cli.session import CliContext
-from fleet.cli.state_text import describe_state, state_advice
 from fleet.client.errors import reason
 from fleet.model.guest_address import is_loopback
 from fleet.model.lifecycle import SLEEPING, InstanceState

@@ -6,9 +6,9 @@ from typing import Annotated, Any, Final
 
 from typer import Exit, Option
 
-from fleet.cli import condition_text
+from fleet.cli.monitoring import condition_text
 from fleet.cli.outcome import REFUSED, CliRefusal
-from fleet.cli.output import Output, note, warn
+from fleet.cli.printing.output import Output, note, warn
 from fleet.cli.session import CliContext
 
 LABELS: Final = {"redis": "Redis", "api": "API"}

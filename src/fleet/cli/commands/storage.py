@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from typer import Argument, Option
 
-from fleet.cli.completion import node_option
-from fleet.cli.flags import CommandGroup
+from fleet.cli.completion.completion import node_option
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note, warn
-from fleet.cli.question import confirm_loss
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import note, warn
+from fleet.cli.printing.question import confirm_loss
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
-from fleet.cli.sorting import SortOptions
 from fleet.model.base.short_ids import abbreviates, is_short_id
 from fleet.model.base.timestamps import format_duration
 from fleet.model.input_errors import shown

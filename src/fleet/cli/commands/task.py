@@ -6,14 +6,14 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.completion import node_option
-from fleet.cli.flags import CommandGroup
-from fleet.cli.name_notes import note_unknown_node
+from fleet.cli.completion.completion import node_option
+from fleet.cli.instances.name_notes import note_unknown_node
+from fleet.cli.operations.progress import StatusLine
 from fleet.cli.outcome import REFUSED
-from fleet.cli.output import Output, echo, note
-from fleet.cli.progress import StatusLine
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import Output, echo, note
+from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.cli.sorting import SortOptions
 from fleet.client import ClientError, WaitFailed
 from fleet.model.base.timestamps import format_duration
 

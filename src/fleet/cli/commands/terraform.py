@@ -6,9 +6,9 @@ from typing import Annotated
 from typer import Option
 
 import fleet
-from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note
+from fleet.cli.parsing.flags import CommandGroup
+from fleet.cli.printing.output import note
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.terraform import installation

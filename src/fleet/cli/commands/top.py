@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final
 
 from typer import Option
 
-from fleet.cli import completion
+from fleet.cli.completion import completion
 from fleet.cli.session import CliContext
 
 TITLES: Final = {"busiest": "Busiest", "most_starved": "Most starved"}

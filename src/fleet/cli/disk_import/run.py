@@ -11,8 +11,8 @@ from typing import Final
 
 from fleet.cli.disk_import import conversion, formats, guest_folder, work_folders
 from fleet.cli.outcome import Misused
-from fleet.cli.output import console
-from fleet.cli.steps import Steps, steps
+from fleet.cli.printing.output import console
+from fleet.cli.printing.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.records import Snapshot
 from fleet.client.snapshots import ImportOptions, OnImportProgress, Snapshots

@@ -12,7 +12,7 @@ from typing import Final
 
 from fleet.cli.disk_import import esxi_delta, sparse_vmdk
 from fleet.cli.disk_import.file_names import folded
-from fleet.cli.file_text import decode
+from fleet.cli.parsing.file_text import decode
 from fleet.model.base.units import MIB
 from fleet.storage.formats.boot_sector import SECTOR
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage

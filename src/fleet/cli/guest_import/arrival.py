@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from fleet.cli.guest_import.adopted import AdoptedGuest
 from fleet.cli.guest_import.plan import ImportPlan
-from fleet.cli.output import warn
+from fleet.cli.operations.waiting import WaitOptions, wait_for
+from fleet.cli.printing.output import warn
 from fleet.cli.session import CliContext
-from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import ApiError, ClientError, NotFound
 from fleet.client.records import Snapshot
 from fleet.client.waiting import create_operation

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from fleet.cli.guest_import.source_guest import GuestCard
-from fleet.cli.network_option import network_fields
+from fleet.cli.networks.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.client.records import Network
 

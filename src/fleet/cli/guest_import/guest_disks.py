@@ -16,7 +16,7 @@ from fleet.cli.guest_import import manifest, packed
 from fleet.cli.guest_import.plan import ImportPlan
 from fleet.cli.guest_import.source_guest import Digest, DiskData, DiskFile, PackedFile, RbdImage
 from fleet.cli.outcome import Misused
-from fleet.cli.steps import Steps
+from fleet.cli.printing.steps import Steps
 from fleet.client.errors import reason
 from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT

@@ -8,11 +8,11 @@ from typing import Final
 from urllib.parse import unquote
 
 from fleet.cli.disk_import.file_names import folded
-from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description, packed
 from fleet.cli.guest_import.ova import MEMBERS_MAX, Archive
 from fleet.cli.guest_import.own_folder import Package, quoted
 from fleet.cli.guest_import.source_guest import BadGuest, Digest, DiskData, DiskFile, PackedFile, Span, Unavailable
+from fleet.cli.parsing.file_text import decode
 
 # SHA256(web.ovf)= 1f…, with the spaces of any tool; OpenSSL 3 writes SHA2-256.
 _TAGGED: Final = re.compile(r"[\w-]{3,12} ?\((?P<name>.{1,1024})\) {0,9}= {0,9}(?P<value>[0-9a-fA-F]{32,128})")

@@ -5,7 +5,7 @@ from typing import Any
 
 from fleet.cli.guest_import.card_map import source_of
 from fleet.cli.guest_import.plan import ImportPlan
-from fleet.cli.output import Output, printable, warn
+from fleet.cli.printing.output import Output, printable, warn
 from fleet.model.disks import ROOT
 
 

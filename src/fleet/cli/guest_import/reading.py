@@ -9,7 +9,6 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description, libvirt_domain, manifest, ovf, proxmox, safe_xml, vmx
 from fleet.cli.guest_import.ova import Archive
 from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, Package
@@ -25,6 +24,7 @@ from fleet.cli.guest_import.source_guest import (
     Span,
     Unavailable,
 )
+from fleet.cli.parsing.file_text import decode
 from fleet.client.errors import reason
 from fleet.model.input_errors import shown
 

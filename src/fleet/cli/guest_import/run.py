@@ -16,9 +16,9 @@ from fleet.cli.guest_import.preview import print_preview
 from fleet.cli.guest_import.source_guest import SourceGuest
 from fleet.cli.guest_import.uefi_variables import read_variables, write_variables
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import console, note, warn
+from fleet.cli.printing.output import console, note, warn
+from fleet.cli.printing.steps import steps
 from fleet.cli.session import CliContext
-from fleet.cli.steps import steps
 from fleet.client import ApiError
 from fleet.client.records import Snapshot
 from fleet.client.snapshots import ImportOptions

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Final
 
 from fleet.cli.disk_import.file_names import folded
-from fleet.cli.file_text import decode
 from fleet.cli.guest_import import description
 from fleet.cli.guest_import.description import is_true, whole_number
 from fleet.cli.guest_import.own_folder import NAME_LENGTH_MAX, OwnFolder, quoted
@@ -18,6 +17,7 @@ from fleet.cli.guest_import.source_guest import (
     SourceGuest,
     Unavailable,
 )
+from fleet.cli.parsing.file_text import decode
 from fleet.model.input_errors import shown
 
 _KEY: Final = re.compile(r"[\w.:/@-]{1,200}")

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from typer import Exit, Option
 
-from fleet.cli.durations import duration_option, wait_time
+from fleet.cli.parsing.durations import duration_option, wait_time
 from fleet.cli.session import CliContext
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from uuid import UUID, uuid4
 
 from fleet.cli.outcome import CliRefusal, Unexpected
-from fleet.cli.output import OutputFormat, console, echo
+from fleet.cli.printing.output import OutputFormat, console, echo
 from fleet.cli.session import CliContext
 from fleet.client import ApiError, ClientError, Response, UnexpectedResponse
 from fleet.loadtest.client import AdminClient

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Any
 
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE
-from fleet.cli.output import OutputFormat, console
+from fleet.cli.printing.output import OutputFormat, console
 from fleet.cli.session import CliContext
 from fleet.client import Unreachable
 from fleet.loadtest.exercise import checks

@@ -16,7 +16,7 @@ function addressLines(instance) {
   return soft(instance.state === "running" ? "The guest has reported none." : "None.");
 }
 
-/** Returns why fleet offers no SSH login, or null. `cli/login.py` has the same rules. */
+/** Returns why fleet offers no SSH login, or null. `cli/instances/login.py` has the same rules. */
 function withoutLogin(instance) {
   const unknown = "fleet knows of no login. Use the screen.";
   if (instance.rescue && !instance.rescue.is_over) return null;

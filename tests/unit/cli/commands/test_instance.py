@@ -27,7 +27,7 @@ def create(monkeypatch, capsys):
     created = {"uuid": "1", "node": "a", "state": "creating", "operation_id": "2"}
     monkeypatch.setattr(Client, "request", lambda *_: created)
     monkeypatch.setenv("FLEET_KEY", "unused")
-    monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
+    monkeypatch.setattr("fleet.cli.nodes.node_scope.load", lambda _cli: None)
     monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     def run(*changes):

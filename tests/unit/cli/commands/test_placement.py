@@ -9,7 +9,7 @@ import pytest
 from typer import Exit
 
 from fleet.cli.commands.placement import ExplainOptions, InstanceOptions, explain, print_explanation
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.printing.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.commands import placement
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.printing.output import Output, OutputFormat
 from fleet.placement.explain.shape_count import DIMENSIONS
 
 NODE = {"node": "n1", "fits": 3, "binds": "cpus", "reason": None}

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.cli.commands.snapshot import _show
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.printing.output import Output, OutputFormat
 
 
 @pytest.mark.parametrize(("imported", "shown"), [(False, "1 GiB in pool default, 512"), (True, "1 GiB, 512")])

@@ -20,7 +20,7 @@ GIVEN = {"interfaces": [{"addresses": addresses} for addresses in ([], ["2001:db
 @pytest.fixture
 def fleet(monkeypatch, capsys):
     monkeypatch.setenv("FLEET_KEY", "unused")
-    monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
+    monkeypatch.setattr("fleet.cli.nodes.node_scope.load", lambda _cli: None)
 
     def run(fields, line):
         monkeypatch.setattr(Client, "get", lambda *_: WEB | fields)

@@ -1,4 +1,4 @@
-from fleet.cli.command_words import TABLE
+from fleet.cli.completion.command_words import TABLE
 from tools.reference.command_words import COMMAND, table
 
 

@@ -1,0 +1,1 @@
+"""Resources, quotas and forecasts, and a placement from files."""

@@ -1,0 +1,1 @@
+"""Tab completion. Each Tab press starts a process, so these modules import little."""

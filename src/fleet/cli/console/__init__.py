@@ -1,0 +1,1 @@
+"""A guest's serial console and screen on the user's machine."""

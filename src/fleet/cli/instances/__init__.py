@@ -1,0 +1,1 @@
+"""The options, files and output of the commands for instances."""

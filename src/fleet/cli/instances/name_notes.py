@@ -1,0 +1,59 @@
+"""Notes on a name that is valid, but probably not what the user wants. A failed look-up never fails the command."""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from fleet.cli.printing.output import note
+from fleet.cli.session import CliContext
+from fleet.client import ClientError, NotFound
+from fleet.client.routes import segment
+from fleet.model.spelling import did_you_mean, nearest
+from fleet.names import SYSTEM
+
+OWN_INSTANCES_MAX: Final = 500
+
+
+def note_unknown_node(cli: CliContext, node: str | None) -> None:
+    """Explain an empty list. It is no error, because the history of a removed node can be listed too."""
+    if not node:
+        return
+    try:
+        if cli.namespace == SYSTEM:
+            cli.api.get(f"/nodes/{segment(node)}")
+            return
+        # A tenant cannot look nodes up, and knows only those of its own instances.
+        instances = cli.api.get_all("/instances", limit=OWN_INSTANCES_MAX)
+        own = {instance["node"] for instance in instances if instance["node"]}
+        if node not in own:
+            note(f"none of your instances is on a node called {node}{did_you_mean(nearest(node, own))}")
+    except NotFound as refusal:
+        note(f"there is no node {node}{did_you_mean(refusal.problem.get('nearest', []))}")
+    except ClientError:
+        return
+
+
+def namespace_suggestion(cli: CliContext, namespace: str) -> str:
+    """For the routes of claims, which answer a missing namespace like a missing claim."""
+    with suppress(ClientError):
+        try:
+            cli.api.namespaces.get(namespace)
+        except NotFound as refusal:
+            return did_you_mean(refusal.problem.get("nearest", []))
+    return ""
+
+
+def namesake_warnings(cli: CliContext, namespace: str, name: str | None, uuid: str | None = None) -> list[str]:
+    """Warn if another instance of the namespace than `uuid` has the name.
+
+    The API does not check this: it takes uuids, and a further read would slow every create down.
+    """
+    found: list[Any] = []
+    if name is not None:
+        with suppress(ClientError):
+            found = cli.api.get_all("/instances", limit=2, name=name, namespace=namespace)
+    other = next((instance for instance in found if instance["uuid"] != uuid), None)
+    if other is None:
+        return []
+    owner = "" if other["namespace"] == cli.namespace else f" of namespace {other['namespace']}"
+    warning = f"instance {other['uuid']}{owner} is called {name} too, so commands need a uuid in place of that name"
+    return [f"{warning}; to rename this one: fleet instance update {uuid} --name NAME" if uuid else warning]

@@ -1,0 +1,1 @@
+"""Conditions, events and the audit log as text."""

@@ -1,0 +1,1 @@
+"""Waiting for an operation, and showing its progress."""

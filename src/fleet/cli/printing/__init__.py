@@ -1,0 +1,1 @@
+"""Output formats, questions, and refusals in the words of the command line."""

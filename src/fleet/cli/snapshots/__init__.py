@@ -1,0 +1,1 @@
+"""The longer work of the commands that verify snapshots and restore guests."""
