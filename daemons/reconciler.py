@@ -11,7 +11,7 @@ from pathlib import Path
 
 from daemons import end_imports
 from fleet import bootstrap
-from fleet.agent.api_client import check_api_url
+from fleet.agent.base.api_client import check_api_url
 from fleet.config import Settings
 from fleet.config.fence_file import read_fence_file
 from fleet.config.notify_file import read_notify_file

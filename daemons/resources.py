@@ -12,11 +12,8 @@ from tempfile import TemporaryDirectory
 from threading import Thread
 
 from daemons import end_imports
-from fleet.agent import clean_stop
-from fleet.agent.api_client import NodeApiClient, check_access, has_token
-from fleet.agent.arrivals import ArrivalWatch
-from fleet.agent.departures import DepartureWatch
-from fleet.agent.drivers import (
+from fleet.agent.base.api_client import NodeApiClient, check_access, has_token
+from fleet.agent.base.drivers import (
     LIBVIRT,
     drivers_of,
     invalid_setting,
@@ -24,9 +21,12 @@ from fleet.agent.drivers import (
     reservations_of,
     simulated_drivers,
 )
-from fleet.agent.panic_watch import PanicWatch
-from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
-from fleet.agent.scratch_watch import ScratchWatch
+from fleet.agent.moves.arrivals import ArrivalWatch
+from fleet.agent.moves.departures import DepartureWatch
+from fleet.agent.node import clean_stop
+from fleet.agent.node.sampler import Measurer, RealNode, Resources, SimulatedNodes
+from fleet.agent.watches.panic_watch import PanicWatch
+from fleet.agent.watches.scratch_watch import ScratchWatch
 from fleet.certificates import GALERA_CERTIFICATE, HOST_CERTIFICATE, has_stock
 from fleet.config import Settings, load_settings
 from fleet.hypervisor.libvirt.pki import certificate_paths

@@ -11,21 +11,22 @@ from threading import Event, Thread
 
 from daemons import end_imports
 from fleet import bootstrap
-from fleet.agent import allocator, clean_stop
-from fleet.agent.api_client import NodeApiClient, check_access, has_token
-from fleet.agent.attach import Consoles
-from fleet.agent.attempt import Heartbeat, WorkerContext
-from fleet.agent.block_watch import BlockWatch
-from fleet.agent.dispatch import answer_wake_up
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.drivers import LIBVIRT, ServedNodes, drivers_of, image_cache_of, simulated_drivers
-from fleet.agent.image_copies import CopySender
-from fleet.agent.questions import answer_question
-from fleet.agent.reporter import Hint, Reporter
-from fleet.agent.sleep import IdleWatcher
-from fleet.agent.snapshot_store import store_access
-from fleet.agent.storage import WorkerStorage
-from fleet.agent.unblocking import Unblocker
+from fleet.agent.base import allocator
+from fleet.agent.base.api_client import NodeApiClient, check_access, has_token
+from fleet.agent.base.drivers import LIBVIRT, ServedNodes, drivers_of, image_cache_of, simulated_drivers
+from fleet.agent.console.attach import Consoles
+from fleet.agent.engine.attempt import Heartbeat, WorkerContext
+from fleet.agent.engine.dispatch import answer_wake_up
+from fleet.agent.engine.storage import WorkerStorage
+from fleet.agent.fencing.block_watch import BlockWatch
+from fleet.agent.fencing.unblocking import Unblocker
+from fleet.agent.node import clean_stop
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.image_copies import CopySender
+from fleet.agent.node.questions import answer_question
+from fleet.agent.node.reporter import Hint, Reporter
+from fleet.agent.power.sleep import IdleWatcher
+from fleet.agent.snapshots.snapshot_store import store_access
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes

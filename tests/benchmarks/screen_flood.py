@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from fleet.agent.attach import SESSIONS_OF_NAMESPACE_MAX
+from fleet.agent.console.attach import SESSIONS_OF_NAMESPACE_MAX
 from fleet.ledger.nodes import node_registry
 from fleet.model.base.units import MIB
 from fleet.queue.connection import connect

@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, ClassVar, Final
 
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.sleep import IdleWatcher
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.power.sleep import IdleWatcher
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger import updates
 from fleet.ledger.networks.interface_changes import HELD

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import WorkerSilent

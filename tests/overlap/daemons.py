@@ -13,15 +13,15 @@ from functools import partial
 
 from pydantic_core import to_json
 
-from fleet.agent.api_client import FINAL_ERRORS
-from fleet.agent.attempt import Heartbeat, WorkerContext
-from fleet.agent.dispatch import answer_wake_up
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.questions import answer_question
-from fleet.agent.sampler import Resources, SimulatedNodes
-from fleet.agent.sleep import IdleWatcher
-from fleet.agent.snapshot_store import StoreOnThisHost, transfer_errors
+from fleet.agent.base.api_client import FINAL_ERRORS
+from fleet.agent.engine.attempt import Heartbeat, WorkerContext
+from fleet.agent.engine.dispatch import answer_wake_up
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.node.questions import answer_question
+from fleet.agent.node.sampler import Resources, SimulatedNodes
+from fleet.agent.power.sleep import IdleWatcher
+from fleet.agent.snapshots.snapshot_store import StoreOnThisHost, transfer_errors
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.domains.driver_errors import Fault, HypervisorError, StorageOffline, refused

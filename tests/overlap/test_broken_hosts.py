@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.questions import answer_question
-from fleet.agent.unblocking import Unblocker
+from fleet.agent.fencing.unblocking import Unblocker
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.checks import troubles
 from fleet.ledger.nodes import blocks, fencings, outages
 from fleet.ledger.records.control_plane import cluster_config, reconcilers

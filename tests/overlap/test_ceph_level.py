@@ -2,9 +2,9 @@
 
 import pytest
 
-from fleet.agent.block_watch import BlockWatch
-from fleet.agent.questions import answer_question
-from fleet.agent.unblocking import Unblocker
+from fleet.agent.fencing.block_watch import BlockWatch
+from fleet.agent.fencing.unblocking import Unblocker
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.domains.domain import DomainState

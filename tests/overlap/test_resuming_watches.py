@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from fleet.agent.full_pools import RETRY_SECONDS
+from fleet.agent.watches.full_pools import RETRY_SECONDS
 from tests.overlap.choices import jobs
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do

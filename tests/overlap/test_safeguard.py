@@ -348,7 +348,8 @@ def test_a_delete_sets_an_unlisted_disk_aside(world):
 def test_an_unlisted_disk_is_not_set_aside_under_its_guest(world, monkeypatch):
     do(world, SHARED)
     lose(world, f"add_disk a data; run n1 a.add_disk; {TO_N2}")
-    monkeypatch.setattr("fleet.agent.safeguard.require_sole_user", lambda *_args, **_kwargs: None)  # leaves the lock
+    # Leaves the lock.
+    monkeypatch.setattr("fleet.agent.engine.safeguard.require_sole_user", lambda *_args, **_kwargs: None)
     before = contents(world)
     do(world, DELETE)
     assert contents(world) == before

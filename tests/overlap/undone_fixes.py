@@ -3,7 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-from fleet.agent import safeguard
+from fleet.agent.engine import safeguard
 from fleet.ledger.nodes import returning
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration

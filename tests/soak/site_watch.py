@@ -12,7 +12,7 @@ from typing import Any
 
 import psutil
 
-from fleet.agent.api_client import NodeApiClient
+from fleet.agent.base.api_client import NodeApiClient
 from fleet.config import load_settings
 from fleet.model.errors import ApiUnavailable
 from fleet.services.base.calls import ping

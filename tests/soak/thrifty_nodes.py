@@ -6,8 +6,8 @@ to the API and to Redis, and how often, stays the same.
 
 import sys
 
-from fleet.agent import reporter, sampler
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.node import reporter, sampler
+from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.queue import questions, quiet_inbox, worker

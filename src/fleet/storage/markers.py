@@ -25,7 +25,7 @@ class Markers:
     The destination of a migration adds a marker, and the source looks for it. A clean-up deletes disks only if they
     have the node's own `copy` marker, so a wrong `NODE_STORAGE` fails the migration and never destroys a disk.
 
-    Any marker also says that its node may have the domain, whatever the ledger says (`agent/safeguard.py`).
+    Any marker also says that its node may have the domain, whatever the ledger says (`agent/engine/safeguard.py`).
     """
 
     volumes: GuestVolumes

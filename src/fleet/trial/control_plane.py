@@ -26,7 +26,7 @@ from urllib.parse import quote
 
 import yaml
 
-from fleet.agent.sampler import PROBE_SECONDS
+from fleet.agent.node.sampler import PROBE_SECONDS
 from fleet.client import Client
 from fleet.config.keys import KEYS
 from fleet.config.notify_file import read_notify_file

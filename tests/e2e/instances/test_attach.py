@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 from websockets.exceptions import ConnectionClosed
 
-from fleet.agent import attach
+from fleet.agent.console import attach
 from fleet.api.throttles import CONSOLES_OF_NAMESPACE_MAX
 from fleet.ledger.nodes import node_registry
 from tests.servers import wait_until

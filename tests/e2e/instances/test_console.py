@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry

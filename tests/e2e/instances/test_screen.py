@@ -13,7 +13,7 @@ from unittest.mock import Mock, patch
 import pytest
 from websockets.exceptions import ConnectionClosed
 
-from fleet.agent import attach
+from fleet.agent.console import attach
 from fleet.cli.console.vnc_login import WRONG_PASSWORDS_MAX, response_to
 from fleet.model.console.display import NoScreen
 from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS

@@ -11,7 +11,7 @@ import pytest
 import redis
 from rq import Queue
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import QueueUnavailable, WorkerUnavailable
 from fleet.queue.acl import node_rules

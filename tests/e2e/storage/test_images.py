@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.agent.image_copies import RETRY_SECONDS, CopySender
+from fleet.agent.node.image_copies import RETRY_SECONDS, CopySender
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.release import RELEASE

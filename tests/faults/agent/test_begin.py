@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 from pymysql.connections import Connection
 
-from fleet.agent import preflight
-from fleet.agent.dispatch import carry_out
+from fleet.agent.creation import preflight
+from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
 from fleet.model.domains.domain import DomainState

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations

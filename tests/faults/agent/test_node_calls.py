@@ -14,11 +14,11 @@ import anyio.to_thread
 import httpx
 import pytest
 
-from fleet.agent.api_client import NodeApiClient
-from fleet.agent.attempt import Heartbeat, OperationAttempt
-from fleet.agent.dispatch import carry_out
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.reporter import REPORT_SECONDS
+from fleet.agent.base.api_client import NodeApiClient
+from fleet.agent.engine.attempt import Heartbeat, OperationAttempt
+from fleet.agent.engine.dispatch import carry_out
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.reporter import REPORT_SECONDS
 from fleet.api.app import create_app
 from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase

@@ -6,13 +6,13 @@ from decimal import Decimal
 
 import pytest
 
-from fleet.agent import reporter
-from fleet.agent.domain_reports import INTERVAL_SECONDS
-from fleet.agent.guests import SHUTDOWN_SECONDS
-from fleet.agent.questions import answer_question
-from fleet.agent.reporter import FAST_LOOK_SECONDS, LOOK_SECONDS, REPORT_SECONDS, Hint, Reporter
-from fleet.agent.sampler import RealNode, Resources
-from fleet.agent.sleep import POLL_SECONDS
+from fleet.agent.node import reporter
+from fleet.agent.node.domain_reports import INTERVAL_SECONDS
+from fleet.agent.node.guests import SHUTDOWN_SECONDS
+from fleet.agent.node.questions import answer_question
+from fleet.agent.node.reporter import FAST_LOOK_SECONDS, LOOK_SECONDS, REPORT_SECONDS, Hint, Reporter
+from fleet.agent.node.sampler import RealNode, Resources
+from fleet.agent.power.sleep import POLL_SECONDS
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config

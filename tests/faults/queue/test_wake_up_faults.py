@@ -9,7 +9,7 @@ from rq import Queue
 from rq.job import Job, JobStatus
 from rq.registry import StartedJobRegistry, clean_registries
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operations.operation import WorkResult

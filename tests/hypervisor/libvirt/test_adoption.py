@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.questions import answer_question
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.drivers import drivers_of
+from fleet.agent.base.drivers import drivers_of
 from fleet.config import ConfigError, Settings, load_settings
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.panic_watch import PanicWatch
+from fleet.agent.watches.panic_watch import PanicWatch
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest.pause import paused

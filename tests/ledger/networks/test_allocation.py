@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import addresses, allocation, changes
 from fleet.ledger.records.access import namespaces

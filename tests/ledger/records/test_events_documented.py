@@ -20,12 +20,12 @@ import fakeredis
 import pytest
 
 from fleet import bootstrap
-from fleet.agent.attempt import WorkerContext
-from fleet.agent.dispatch import carry_out
-from fleet.agent.domain_reports import Comparison, measured_domains
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.questions import answer_question
-from fleet.agent.sleep import IdleWatcher
+from fleet.agent.engine.attempt import WorkerContext
+from fleet.agent.engine.dispatch import carry_out
+from fleet.agent.node.domain_reports import Comparison, measured_domains
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.node.questions import answer_question
+from fleet.agent.power.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor

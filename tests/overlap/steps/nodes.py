@@ -1,6 +1,6 @@
 """What workers, hosts and guests do, and how they fail."""
 
-from fleet.agent.panic_watch import PanicWatch
+from fleet.agent.watches.panic_watch import PanicWatch
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.instances.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance

@@ -14,16 +14,16 @@ from types import SimpleNamespace
 from pydantic_core import to_json
 
 from daemons import reconciler
-from fleet.agent import clean_stop
-from fleet.agent.api_client import FINAL_ERRORS
-from fleet.agent.attempt import Heartbeat, WorkerContext
-from fleet.agent.block_watch import BlockWatch
-from fleet.agent.departures import DepartureWatch
-from fleet.agent.dispatch import answer_wake_up
-from fleet.agent.questions import answer_question
-from fleet.agent.reporter import Hint, Reporter
-from fleet.agent.sampler import Resources
-from fleet.agent.unblocking import Unblocker
+from fleet.agent.base.api_client import FINAL_ERRORS
+from fleet.agent.engine.attempt import Heartbeat, WorkerContext
+from fleet.agent.engine.dispatch import answer_wake_up
+from fleet.agent.fencing.block_watch import BlockWatch
+from fleet.agent.fencing.unblocking import Unblocker
+from fleet.agent.moves.departures import DepartureWatch
+from fleet.agent.node import clean_stop
+from fleet.agent.node.questions import answer_question
+from fleet.agent.node.reporter import Hint, Reporter
+from fleet.agent.node.sampler import Resources
 from fleet.measure.sample import NodeSample
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode

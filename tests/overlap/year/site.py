@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 from fleet import bootstrap
-from fleet.agent import clean_stop
+from fleet.agent.node import clean_stop
 from fleet.config import Settings, load_settings
 from fleet.config.notify_file import NotifyFile, read_notify_file
 from fleet.ledger.backup import history

@@ -11,8 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent import domain_reports
-from fleet.agent.domain_reports import Comparison
+from fleet.agent.node import domain_reports
+from fleet.agent.node.domain_reports import Comparison
 from fleet.cli.app import run
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeIn

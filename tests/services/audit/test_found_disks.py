@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.domain_reports import Comparison
+from fleet.agent.node.domain_reports import Comparison
 from fleet.model.disks import Disk
 from fleet.services.audit import domain_audit, ledger_rebuild
 from tests.support.rigs import sites

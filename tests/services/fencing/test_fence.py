@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.checks import retention
 from fleet.ledger.nodes import fencings, node_registry, outages
 from fleet.ledger.nodes.node_registry import NodeIn

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.nodes import fencings
 from fleet.model.nodes.node import Scheduling
 from fleet.services.fencing.recovery_forecast import Forecaster

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.attempt import OperationAttempt
+from fleet.agent.engine.attempt import OperationAttempt
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
 from fleet.services.base.calls import NodeCall
@@ -37,7 +37,7 @@ def test_kind_has_a_first_call(kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_kind_has_steps_on_the_node(kind):
-    run = signature(part_of(kind, f"fleet.agent.{KINDS[kind].agent_module}", "run"), eval_str=True)
+    run = signature(part_of(kind, f"fleet.agent.{KINDS[kind].module}", "run"), eval_str=True)
 
     parameters = [parameter.annotation for parameter in run.parameters.values()]
     assert parameters == [OperationAttempt], f"`run` of {kind} must take only an OperationAttempt"

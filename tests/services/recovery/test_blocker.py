@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent import unblocking as node_side
+from fleet.agent.fencing import unblocking as node_side
 from fleet.ledger.nodes import blocks
 from fleet.ledger.records.control_plane import leases
 from fleet.model.fencing.fence_conditions import cannot_restart

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.disks import Disk

@@ -5,7 +5,7 @@ from unittest.mock import ANY, Mock, call
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks

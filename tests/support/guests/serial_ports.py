@@ -9,8 +9,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from fleet.agent.attach import Consoles
-from fleet.agent.questions import answer_question
+from fleet.agent.console.attach import Consoles
+from fleet.agent.node.questions import answer_question
 from fleet.model.console.console_log import ConsolePart
 from fleet.model.console.display import NoScreen
 from fleet.queue.connection import connect

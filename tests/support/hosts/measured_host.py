@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.agent import preflight
+from fleet.agent.creation import preflight
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.measure.facts import MemoryFacts
 from fleet.model.base.units import GIB, MIB

@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 from pydantic_core import to_json
 
-from fleet.agent.attempt import Heartbeat, WorkerContext
-from fleet.agent.dispatch import carry_out
-from fleet.agent.snapshot_store import StoreOnThisHost
+from fleet.agent.engine.attempt import Heartbeat, WorkerContext
+from fleet.agent.engine.dispatch import carry_out
+from fleet.agent.snapshots.snapshot_store import StoreOnThisHost
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations

@@ -2,9 +2,9 @@
 
 from dataclasses import asdict, replace
 
-from fleet.agent.dispatch import carry_out
-from fleet.agent.questions import answer_question
-from fleet.agent.unblocking import Unblocker
+from fleet.agent.engine.dispatch import carry_out
+from fleet.agent.fencing.unblocking import Unblocker
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.nodes import blocks, samples
 from fleet.ledger.records import instances, operations

@@ -9,8 +9,8 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.questions import answer_question
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.model.domains.domain import Domain, DomainState

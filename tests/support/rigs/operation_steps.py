@@ -6,8 +6,8 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.sleep import IdleWatcher
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.power.sleep import IdleWatcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import operations
 from fleet.model.capacity.resources import Amounts

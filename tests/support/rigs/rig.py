@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from fleet import bootstrap
-from fleet.agent.attempt import WorkerContext
-from fleet.agent.dispatch import carry_out
-from fleet.agent.drivers import simulated_drivers
+from fleet.agent.base.drivers import simulated_drivers
+from fleet.agent.engine.attempt import WorkerContext
+from fleet.agent.engine.dispatch import carry_out
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases

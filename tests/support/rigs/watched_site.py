@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions
 from fleet.model.conditions.condition import Severity

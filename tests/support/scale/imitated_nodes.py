@@ -138,7 +138,7 @@ def main(names: str, ramp_seconds: str, *configs: str) -> None:
     # A thread that waits for the interpreter wakes up at this interval. With hundreds of them, that alone takes a core.
     sys.setswitchinterval(0.05)
     mock.patch("fleet.measure.ThisMachine", Machine).start()
-    mock.patch("fleet.agent.sampler.write_and_read_back", do_nothing).start()
+    mock.patch("fleet.agent.node.sampler.write_and_read_back", do_nothing).start()
     mock.patch("fleet.hypervisor.libvirt.driver.LibvirtHypervisor", Libvirt).start()
     mock.patch("signal.signal", do_nothing).start()  # only the main thread may call it
     mock.patch("importlib.metadata.version", cache(importlib.metadata.version)).start()  # redis-py asks for each client

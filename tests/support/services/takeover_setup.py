@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from fleet.agent.guests import GuestWatcher
-from fleet.agent.questions import answer_question
+from fleet.agent.node.guests import GuestWatcher
+from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger import takeovers
 from fleet.ledger.checks import address_list, duplicate_addresses

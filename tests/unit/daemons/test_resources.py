@@ -6,8 +6,8 @@ from threading import Event
 from unittest.mock import Mock
 
 from daemons import resources
-from fleet.agent import panic_watch, scratch_watch
-from fleet.agent.sampler import RealNode
+from fleet.agent.node.sampler import RealNode
+from fleet.agent.watches import panic_watch, scratch_watch
 from fleet.model.domains.domain import DomainState
 from fleet.model.storage.pool_setting import RbdLocation
 

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from daemons import worker
-from fleet.agent.api_client import NodeApiClient
-from fleet.agent.snapshot_pieces import PIECE_BYTES
+from fleet.agent.base.api_client import NodeApiClient
+from fleet.agent.snapshots.snapshot_pieces import PIECE_BYTES
 from fleet.config import load_settings
 from fleet.model.errors import ApiUnavailable
 from fleet.services.base.daemon import DaemonContext, Notifier
@@ -65,7 +65,7 @@ import argparse, pathlib, sys
 from concurrent.futures import ThreadPoolExecutor
 import psutil
 from daemons import worker
-from fleet.agent.snapshot_pieces import PIECE_BYTES
+from fleet.agent.snapshots.snapshot_pieces import PIECE_BYTES
 from fleet.config import load_settings
 
 def send_pieces():

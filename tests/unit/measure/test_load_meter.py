@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.questions import answer_question
+from fleet.agent.node.questions import answer_question
 from fleet.measure.host_counters import HostCounters, read_host_counters
 from fleet.measure.load_history import DAY, LoadHistory
 from fleet.measure.load_meter import LoadMeter

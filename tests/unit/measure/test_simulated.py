@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.sampler import SimulatedNodes
+from fleet.agent.node.sampler import SimulatedNodes
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import SimulatedFleet, SimulatedNode, nodes_from, read_nodes
 from fleet.model.config.config_value import ConfigError

@@ -222,7 +222,7 @@ def show(cli: CliContext, name: Name) -> None:
 @app.command()
 def check(cli: CliContext, config: Config = None) -> None:
     """Check this hypervisor: KVM, firmware, KSM, storage, cores and devices. Run it as root; it needs no API."""
-    from fleet.agent.host_check import check_host
+    from fleet.agent.checks.host_check import check_host
     from fleet.model.nodes.findings import OFFER, Verdict
 
     findings = list(check_host(settings_of(config)))

@@ -1,4 +1,4 @@
-"""Judges destructive work that its worker doubts (`agent/safeguard.py`). Each call returns None if it may go on.
+"""Judges destructive work that its worker doubts (`agent/engine/safeguard.py`). Each call returns None if it may go on.
 
 | finding                                                   | the operation | the ledger                               |
 |-----------------------------------------------------------|---------------|------------------------------------------|

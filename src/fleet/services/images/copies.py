@@ -1,4 +1,4 @@
-"""The API's copies of images that were added by URL. The node's side is `agent/image_copies.py`."""
+"""The API's copies of images that were added by URL. The node's side is `agent/node/image_copies.py`."""
 
 from fleet.ledger.records import images
 from fleet.model.image import Image

@@ -30,7 +30,7 @@ def import_url(
     """Download a file into the store.
 
     The file is accepted without a copy if the store is full, or if `sha256` is given and `hand_over_at` passes. The
-    first node that downloads it supplies the copy then (`agent/image_copies.py`). Nodes verify only the SHA-256,
+    first node that downloads it supplies the copy then (`agent/node/image_copies.py`). Nodes verify only the SHA-256,
     so a file with `sha512` is always read to its end.
     """
     knows_digest = bool(sha256 or sha512)

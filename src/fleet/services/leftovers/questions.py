@@ -1,4 +1,4 @@
-"""The questions about leftovers that `agent/leftovers.py` answers."""
+"""The questions about leftovers that `agent/node/leftovers.py` answers."""
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -2,10 +2,10 @@
 
 A kind's code is in two modules. Its column `module` has `FOLDER.NAME`:
 
-| module                               | has                                                  | imported by         |
-|--------------------------------------|------------------------------------------------------|---------------------|
-| `services/operations/FOLDER/NAME.py` | the request; `begin` and the other calls of its node | `engine/begin.py`   |
-| `agent/NAME.py`                      | `run`, which makes one attempt on the node           | `agent/dispatch.py` |
+| module                               | has                                             | imported by              |
+|--------------------------------------|-------------------------------------------------|--------------------------|
+| `services/operations/FOLDER/NAME.py` | the request; `begin` and its node's other calls | its `engine/begin.py`    |
+| `agent/FOLDER/NAME.py`               | `run`, which makes one attempt on the node      | its `engine/dispatch.py` |
 
 A long request has a module of its own, such as `resize_requests.py`.
 The column holds a name and not the modules, because these import the table, and `services` must not import `agent`.
@@ -54,10 +54,6 @@ class Kind:
     instead_of_retry: str | None = None  # None: a failed one can be retried
     follows_guest: bool = False  # if it waits on a removed node that the guest has left; False: it ends
     lost_as: InstanceState | None = None  # if a fence ends it, the lost instance comes back in this state
-
-    @property
-    def agent_module(self) -> str:
-        return self.module.rpartition(".")[2]
 
 
 _NOTHING: Final = frozenset[OperationKind]()

@@ -1,4 +1,6 @@
-"""What allows the lift of a block: the proof of a returned node (`agent/unblocking.py`), or the admin's word."""
+"""What allows the lift of a block: the proof of a returned node (`agent/fencing/unblocking.py`), or the
+admin's word.
+"""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Moves of a root disk that has an image, on real QEMU. `agent/test_move_disk.py` kills the worker."""
+"""Moves of a root disk that has an image, on real QEMU. `agent/disks/test_move_disk.py` kills the worker."""
 
 import os
 import resource

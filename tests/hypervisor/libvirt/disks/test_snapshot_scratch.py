@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.agent.scratch_watch import ScratchWatch
+from fleet.agent.watches.scratch_watch import ScratchWatch
 from fleet.hypervisor.libvirt.disks import snapshot
 from fleet.hypervisor.libvirt.disks.snapshot import DiskExport
 from fleet.model.base.units import MIB

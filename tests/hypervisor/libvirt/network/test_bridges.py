@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.agent.host_check import check_host
+from fleet.agent.checks.host_check import check_host
 from fleet.config import load_settings
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.system_libvirt import system_libvirt

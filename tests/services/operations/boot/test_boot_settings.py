@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import changes
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import images, instances, operations
 from fleet.model.operations.progress import never, no_progress

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated import state as simulated_state
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import samples

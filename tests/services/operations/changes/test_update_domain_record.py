@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.dispatch import answer_wake_up
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.engine.dispatch import answer_wake_up
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.records import operations
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict, InstanceProtected

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from fleet.agent.update import write_record
+from fleet.agent.changes.update import write_record
 from fleet.ledger.checks import duplicate_addresses
 from fleet.ledger.networks import addresses, changes
 from fleet.ledger.networks.addresses import Address

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.update import write_record
+from fleet.agent.changes.update import write_record
 from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.records.access import namespaces
 from fleet.model.domains.driver_errors import Fault, HypervisorError

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.update import write_record
+from fleet.agent.changes.update import write_record
 from fleet.ledger.networks import changes
 from fleet.ledger.records import events
 from fleet.ledger.updates import SETTINGS_RENEWED

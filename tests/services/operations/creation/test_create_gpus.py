@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.agent.drivers import IMAGES_FOLDER
+from fleet.agent.base.drivers import IMAGES_FOLDER
 from fleet.ledger.capacity import gpus
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import events, images

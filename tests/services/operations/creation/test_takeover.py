@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.checks import address_list, duplicate_addresses
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.networks import addresses

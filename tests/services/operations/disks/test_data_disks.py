@@ -6,9 +6,9 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
-from fleet.agent.domain_reports import Comparison
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.engine.dispatch import carry_out
+from fleet.agent.node.domain_reports import Comparison
+from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.agent.domain_reports import Comparison
+from fleet.agent.node.domain_reports import Comparison
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges, guest_sizes
 from fleet.ledger.checks.verify import verify

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.disk_rules import spare_in_use
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks.verify import verify

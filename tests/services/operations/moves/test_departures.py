@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.agent.departures import DepartureWatch
+from fleet.agent.moves.departures import DepartureWatch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import operations
 from fleet.model.domains.domain import DomainState

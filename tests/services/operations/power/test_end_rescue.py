@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.records import instances, operations

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent import guests
+from fleet.agent.node import guests
 from fleet.ledger.records import instances
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.agent.dispatch import carry_out
+from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import instances, operations

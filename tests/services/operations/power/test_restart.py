@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.reporter import Reporter
+from fleet.agent.node.reporter import Reporter
 from fleet.ledger.records import operations
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import ApiUnavailable, Conflict

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.agent.guests import GuestWatcher
+from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.records import instances
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.agent.update import write_record
+from fleet.agent.changes.update import write_record
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.data_disks import as_stored

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 import pytest
 from blake3 import blake3
 
-from fleet.agent import snapshot_pieces as senders
-from fleet.agent.snapshot_store import StoreOnThisHost
+from fleet.agent.snapshots import snapshot_pieces as senders
+from fleet.agent.snapshots.snapshot_store import StoreOnThisHost
 from fleet.disk_stream.sums import BLOCK_BYTES, SUM_BYTES, SumsWriter
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
-from fleet.agent.hardware_check import check_hardware
+from fleet.agent.checks.hardware_check import check_hardware
 from fleet.config import ConfigError, load_settings
 from fleet.measure import Paths, SimulatedFleet, nodes_from
 from fleet.measure.hardware.facts import Setup, read_host

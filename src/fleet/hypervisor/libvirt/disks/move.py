@@ -20,7 +20,7 @@ undoes step 4, `settle` repeats it.
 
 If the node dies, other nodes read steps 5 and 6 (`services/recovery/disk_switches.py`), and boot a source that is in
 its place. So if a shared pool fails at step 5, the guest resumes only at step 9. If a node has booted the source,
-`agent/stale_target.py` takes step 4 back.
+`agent/boot/stale_target.py` takes step 4 back.
 
 The mirroring domain has the key of the attempt in its live metadata. `settle` removes the key, so an attempt that has
 stalled cannot pivot afterwards.

@@ -10,7 +10,7 @@ A backup job of libvirt makes QEMU serve the disks of one moment on a socket, fr
 | read | the job, which blocks migrations and fills its scratch files | aborts it |
 
 QEMU pauses a guest if its scratch file has no room. So the worker ends the job before a pool is full. `sf-resources`
-does the same a little later, for a worker that is dead or frozen (`agent/scratch_watch.py`). The free space
+does the same a little later, for a worker that is dead or frozen (`agent/watches/scratch_watch.py`). The free space
 may not show a quota, so both also end the job, and resume the guest, once QEMU has paused it for lack of room.
 """
 

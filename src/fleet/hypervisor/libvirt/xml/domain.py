@@ -145,7 +145,7 @@ def domain_xml(
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     add(domain, "on_reboot", text="restart")
     has_panic_device = spec.panic_device and bool(host.panic_model)
-    # Any other action would keep a guest from rebooting by itself. The worker decides (`agent/panics.py`).
+    # Any other action would keep a guest from rebooting by itself. The worker decides (`agent/watches/panics.py`).
     add(domain, "on_crash", text="preserve" if has_panic_device else "destroy")
     devices = add(domain, "devices")
     if has_panic_device:

@@ -1,4 +1,4 @@
-"""The cores, pages, devices and GPUs that a guest starts with. The node's side is `agent/hardware.py`.
+"""The cores, pages, devices and GPUs that a guest starts with. The node's side is `agent/boot/hardware.py`.
 
 For a domain without a process, the charge is the truth. A move or a resize can end before its node has rewritten the
 definition, so every start begins by giving the domain what its charge holds.

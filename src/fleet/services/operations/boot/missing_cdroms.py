@@ -1,4 +1,7 @@
-"""A CD-ROM that a node cannot get keeps no guest off (`agent/cdroms.py`). The ledger then shows its drive as empty."""
+"""A CD-ROM that a node cannot get keeps no guest off (`agent/boot/cdroms.py`).
+
+The ledger then shows its drive as empty.
+"""
 
 from typing import Annotated, Final
 

@@ -1,4 +1,7 @@
-"""Changing an instance in place. It is no operation: the ledger commits it at once, and `agent/update.py` follows."""
+"""Changing an instance in place.
+
+It is no operation: the ledger commits it at once, and `agent/changes/update.py` follows.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """The last check before a create: the node may have changed since the sample that the decision used.
 
 The API runs it with the lease, on the `Room` that the worker has just measured. If that leaves any doubt, the worker
-runs it itself (`agent/preflight.py`). Only the worker's result can move a create.
+runs it itself (`agent/creation/preflight.py`). Only the worker's result can move a create.
 """
 
 import math
@@ -59,7 +59,7 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     spec = job.definition.spec
     if spec is None or leased.attempts > leased.attempts_max:
         return False
-    if begins_blank(spec.request):  # it is marked only when the node has its CD-ROMs; see `agent/create.py`
+    if begins_blank(spec.request):  # it is marked only when the node has its CD-ROMs; see `agent/creation/create.py`
         return False
     if must_stay(leased, job):
         return True

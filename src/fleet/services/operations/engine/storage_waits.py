@@ -17,7 +17,7 @@
 | migrate               | its source aborts it without the storage             | likewise; after the copy it settles   |
 | delete                | cannot be cancelled                                  | powers the guest off itself           |
 
-Only the nodes of a migration know where its guest is, so `agent/migrate.py` acts from the copy on.
+Only the nodes of a migration know where its guest is, so `agent/moves/migrate.py` acts from the copy on.
 With `AUTO_LEAVE_BROKEN_HOST`, a running guest on shared storage settles without that storage, and can leave again.
 """
 

@@ -1,4 +1,4 @@
-"""The calls with which a migration's source releases a held guest without its worker (`agent/departures.py`)."""
+"""The calls with which a migration's source releases a held guest without its worker (`agent/moves/departures.py`)."""
 
 # ruff: noqa: PLC0415  # sf-resources only sends these calls, and starts sooner without the ledger
 

@@ -1,5 +1,6 @@
-"""Migrating an instance: the reports of its two nodes. `migration_requests.py` begins it; `agent/migrate.py` runs it.
+"""Migrating an instance: the reports of its two nodes.
 
+`migration_requests.py` begins it; `agent/moves/migrate.py` runs it.
 One operation goes from node to node. Each node can report only its own step, so neither can move the guest alone.
 
 | step    | runs on     | the guest is on        | primary charge | incoming charge |

@@ -1,4 +1,4 @@
-"""A worker's report, whose answer has all that it needs between operations. Its side is `agent/node_report.py`."""
+"""A worker's report, whose answer has all that it needs between operations. Its side is `agent/node/node_report.py`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Taking a disk snapshot: the request, and the reports of its node. Their side is `agent/snapshot.py`.
+"""Taking a disk snapshot: the request, and the reports of its node. Their side is `agent/snapshots/snapshot.py`.
 
 | step                       | leaves                                          | after a crash, the next attempt   |
 |----------------------------|-------------------------------------------------|-----------------------------------|

@@ -1,0 +1,1 @@
+"""What both daemons of a node need: its drivers, and its way to the API."""

@@ -1,0 +1,1 @@
+"""What any operation must fetch or renew before it boots a guest."""

@@ -1,0 +1,1 @@
+"""Changing a guest's size, CD-ROMs or settings."""

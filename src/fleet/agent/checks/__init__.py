@@ -1,0 +1,1 @@
+"""`fleet node check`."""

@@ -1,0 +1,1 @@
+"""Deleting a guest, and removing what a move has left."""

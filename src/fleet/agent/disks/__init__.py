@@ -1,0 +1,1 @@
+"""Adding, growing, removing, moving and repairing a disk."""

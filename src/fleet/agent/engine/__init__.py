@@ -1,0 +1,1 @@
+"""What all operations share: the dispatch, the attempt and its safeguards."""

@@ -1,0 +1,1 @@
+"""What a node does while Ceph blocks it."""

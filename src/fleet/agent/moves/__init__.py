@@ -1,0 +1,1 @@
+"""Moving a guest to another node: migration and evacuation."""

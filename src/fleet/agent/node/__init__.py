@@ -1,0 +1,1 @@
+"""A node's samples, reports and answers, outside any operation."""

@@ -1,0 +1,1 @@
+"""Start, stop, reboot, sleep and the rescue."""

@@ -1,0 +1,1 @@
+"""Keeping guests running after a panic, or when a disk fills up."""
