@@ -534,6 +534,10 @@ def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
             for table, old_name, new_name in RENAMED if revision == "head" else ():
                 for row in before.get(table, ()):
                     row[new_name] = row.pop(old_name)
+            if revision == "head":
+                pools = [(row["node_id"], row["total"], row["used"]) for row in before.pop("node_gpu_pools")]
+                supplies = rows(db, "SELECT node_id, total, used FROM node_resources WHERE name LIKE 'gpus%'")
+                assert sorted(tuple(row.values()) for row in supplies) == sorted(pools)
             for table, old in before.items():
                 assert not list(differences(old, rows(db, f"SELECT * FROM {table}"), table))
             with db.engine.begin() as conn:

@@ -35,7 +35,8 @@ def instances(world: World) -> list[str]:
 
 
 def guests(world: World) -> list[str]:
-    return [row["name"] for row in _weighted_instances(world) if row["state"] in {"creating", "running", "stopped"}]
+    states = {"pending", "creating", "running", "stopped"}
+    return [row["name"] for row in _weighted_instances(world) if row["state"] in states]
 
 
 def stopped_guests(world: World) -> list[str]:

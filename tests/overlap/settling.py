@@ -229,7 +229,7 @@ def _open_work(world: World) -> list[str]:
         f"{row['name']} on {world.node_with(row['node_id']).name} ({row['error']})"
         for row in world.operations("pending", "running")
     ]
-    waiting = [f"{row['name']} waits" for row in world.instances() if row["state"] == "creating" and not row["node_id"]]
+    waiting = [f"{row['name']} waits" for row in world.instances() if row["state"] == "pending"]
     waiting += [f"{row['name']} needs a repair" for row in world.instances() if _lacks_disk(world, row)]
     ending = world.db.rows("SELECT name FROM instances WHERE state IN ('running', 'stopped') AND rescue ->> 'is_over'")
     waiting += [f"{row['name']} has the disk of a rescue" for row in ending]

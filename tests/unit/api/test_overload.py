@@ -16,6 +16,7 @@ import pytest
 from fleet.api import overload
 from fleet.api.metrics import PROBLEMS
 from fleet.api.overload import FLOOD_PLACES, PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
+from fleet.release import RELEASE
 from tests.support.api.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
@@ -349,7 +350,8 @@ def test_real_api_stores_nothing_of_a_refused_request_and_serves_a_node(tmp_path
                     requests = [asyncio.create_task(post) for post in posts]
                     first = await next(asyncio.as_completed(requests))
                     assert first.json()["code"] == "overloaded"
-                    assert (await client.post("/nodes/n1/calls/ping", json={}, headers=as_node)).status_code == 200
+                    answer = await client.post(f"/nodes/n1/calls/ping@{RELEASE}", json={}, headers=as_node)
+                    assert answer.status_code == 200
                     assert (await client.get("/healthz")).status_code == 200
                 return [answer.status_code for answer in await asyncio.gather(*requests)]
 

@@ -83,10 +83,10 @@ def test_database_without_tables_is_not_internal_error(tmp_path: Path, capsys: p
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL=sqlite:///{tmp_path}/empty.db\n")
 
-    assert run(["ctl", "audit", "--config", str(config)]) == REFUSED
+    assert run(["ctl", "audit", "--config", str(config)]) == UNREACHABLE
 
     stderr = capsys.readouterr().err
-    assert stderr.startswith("fleet: the database refused: no such table: events")
+    assert "the database has no tables yet" in stderr
     assert "fleet ctl migrate-db" in stderr
 
 

@@ -3,11 +3,10 @@
 Each step says what that form was, and is safe to repeat. A step that drops its source first checks that it exists.
 """
 
-import time
-
 from alembic import op
 from sqlalchemy import Boolean, Column, inspect, text
 
+from fleet.ledger.db.statements import Sql
 from fleet.ledger.migrations.rewriting import Row, rewrite
 
 revision = "r0039"
@@ -47,12 +46,12 @@ def _merge_keys() -> None:
         return
     if not _has_column("namespace_keys", "read_only"):
         op.add_column("namespace_keys", Column("read_only", Boolean, nullable=False, server_default="0"))
-    delete_expired_namesakes = text("""
-        DELETE FROM namespace_keys WHERE expires_at <= :now_us AND EXISTS (
+    delete_expired_namesakes = Sql("""
+        DELETE FROM namespace_keys WHERE expires_at <= {now} AND EXISTS (
             SELECT 1 FROM read_only_keys r
             WHERE r.namespace = namespace_keys.namespace AND r.name = namespace_keys.name)
     """)
-    op.get_bind().execute(delete_expired_namesakes, {"now_us": time.time_ns() // 1000})
+    delete_expired_namesakes.run(op.get_bind())
     op.execute(f"""
         INSERT INTO namespace_keys ({KEY_COLUMNS}, read_only) SELECT {KEY_COLUMNS}, 1 FROM read_only_keys r
         WHERE NOT EXISTS (SELECT 1 FROM namespace_keys k WHERE k.namespace = r.namespace AND k.name = r.name)
