@@ -185,7 +185,7 @@ def show(cli: CliContext, name: Name) -> None:
     if not output.is_human:
         output.record(node)
         return
-    block = node.pop("block")
+    block = node["block"]
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
     node["metrics"].pop("storage_pools", None)  # they have a table
@@ -193,6 +193,7 @@ def show(cli: CliContext, name: Name) -> None:
     if output.is_brief:
         output.record(node_summary(node, cli.api.get_all("/instances", limit=GUESTS_SHOWN_MAX, node=name)))
     else:
+        del node["block"]  # it has a paragraph
         _print_every_field(output, node)
     print_pools(output, {name: node})
     _print_resources(output, node)
