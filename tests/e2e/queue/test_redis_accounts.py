@@ -9,14 +9,13 @@ from uuid import uuid4
 
 import pytest
 import redis
-from rq import Queue
 
 from fleet.agent.node.questions import answer_question
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import QueueUnavailable, WorkerUnavailable
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import connect, ping
-from fleet.queue.jobs import Inbox, WakeUp, WakeUps, carry_out
+from fleet.queue.jobs import Inbox, WakeUp, WakeUps
 from fleet.queue.questions import ANSWER_BYTES_MAX, Questions, answer_questions
 from fleet.services.operations.node.node_queries import ask_domains, ask_whole_domains, take_console
 from tests.servers import wait_until
@@ -42,13 +41,12 @@ def take(client):
     return inbox.take(5)
 
 
-def test_node_takes_wake_ups_of_both_versions(control, node):
-    new, old = str(uuid4()), str(uuid4())
-    WakeUps(control).put(WakeUp(new, 1), WakeUp(new, 1))
-    Queue("node:1", connection=control, serializer="json").enqueue(carry_out, old, job_id=f"{old}-0")
+def test_node_takes_wake_ups(control, node):
+    operation = str(uuid4())
+    WakeUps(control).put(WakeUp(operation, 1), WakeUp(operation, 1))
 
     ping(node)
-    assert [take(node), take(node)] == [new, old]
+    assert take(node) == operation
 
 
 def test_node_answers_questions(control, node):
