@@ -314,8 +314,9 @@ def test_repeated_failure_is_one_case_and_too_many_are_admitted(db, node, monkey
 
 
 def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
-    db.unit(lambda conn: summaries.store(conn, summaries.Subject.BROKEN_CONSTRAINTS, {"count": 2}))  # as 0.2.0 does
-    assert (attention.read(db, None).broken_rules, attention.read(db, "shop").unknown) == (2, ["broken_rules"])
+    counts = {"count": 2, "by_namespace": {"shop": 1}}
+    db.unit(lambda conn: summaries.store(conn, summaries.Subject.BROKEN_CONSTRAINTS, counts))
+    assert (attention.read(db, None).broken_rules, attention.read(db, "shop").broken_rules) == (2, 1)
 
     with time_travel.ago(db, -HOUR):
         found = attention.read(db, None)

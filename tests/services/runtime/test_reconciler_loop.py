@@ -281,6 +281,7 @@ def test_first_turn_stores_what_the_views_read(
         Subject.OVERDUE_CERTIFICATES,
         Subject.LOST_WRITES,
         Subject.STAYING_GUESTS,
+        Subject.PAUSE,
     }
     assert {subject for subject in Subject if summaries.get(db, subject) is None} == stored_elsewhere
 
