@@ -103,7 +103,7 @@ def test_api_may_keep_the_connections_of_ten_thousand_nodes() -> None:
 
 def test_four_units_share_one_sandbox() -> None:
     """All daemons are equally trusted. The next test covers device access."""
-    own = {"ExecStartPre", "ExecStart", "TimeoutStopSec", "KillMode", "PrivateUsers", "InaccessiblePaths", *DEVICES}
+    own = {"ExecStartPre", "ExecStart", "TimeoutStopSec", "PrivateUsers", "InaccessiblePaths", *DEVICES}
     exceptions = {("sf-api", "SystemCallFilter", "setpriority"), ("sf-worker", "SystemCallFilter", "@chown")}
     shared = [
         [
@@ -130,7 +130,7 @@ def test_no_instance_runs_in_cgroup_that_unit_kills() -> None:
     """Updating the agent killed the instances. A worker's group is killed whole, so it must start none itself."""
     found = settings(UNITS / "sf-worker.service")
 
-    assert ("Service", "KillMode", "control-group") in found
+    assert ("Service", "KillMode", "mixed") in found
     assert not [value for _, key, value in found if key in {"Delegate", "Slice"}]
 
 

@@ -35,7 +35,7 @@ def ctx(db):
     host(ctx, "a")
     add_iso(db)
     add_iso(db, "modern", firmware=Firmware.UEFI, min_disk_gb=8)
-    add_iso(db, "arm", arch="arm64")
+    add_iso(db, "arm", arch="arm64", firmware=Firmware.UEFI)
     add_iso(db, "debian", format=ImageFormat.QCOW2, min_disk_gb=2)
     return ctx
 

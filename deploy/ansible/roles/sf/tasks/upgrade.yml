@@ -17,6 +17,11 @@
 - name: Switch the release
   when: not ansible_check_mode
   block:
+    # The units of 0.5.0 and earlier send SIGTERM to a worker's programs too, which fails its operations.
+    - name: Let the new units stop the old daemons
+      ansible.builtin.systemd_service:
+        daemon_reload: true
+
     - name: Stop the daemons
       ansible.builtin.import_tasks: stop.yml
 
