@@ -23,7 +23,7 @@ CODE_IN_SCOPE: Final = "fleet.problem"
 
 CODES: Final[Mapping[str, tuple[int, str]]] = {
     "invalid_request": (400, "Invalid request"),
-    "not_supported": (400, "Not supported"),  # only under /sf, and from an API of 0.1.0-preview
+    "not_supported": (400, "Not supported"),  # only under /sf
     "unauthenticated": (401, "Not authenticated"),
     "forbidden": (403, "Not allowed"),
     "quota_exceeded": (403, "The namespace's quota is exceeded"),

@@ -67,7 +67,7 @@ class VirtualHardware(StrictModel):
 
     @classmethod
     def of(cls, request: StoredRequest) -> "VirtualHardware":
-        """Read a stored request. A node may get the fields of a newer release, and ignores them."""
+        """Read a stored request. After a rollback it can have the fields of a newer release, which are ignored."""
         stored = request.get("virtual_hardware")
         if not stored:
             return DEFAULT_VIRTUAL_HARDWARE

@@ -37,7 +37,7 @@ def sentence_of(message: str, payload: Payload) -> str:
     try:
         return fill(sentence, given) if isinstance(sentence, str) else sentence(given)
     except (AttributeError, LookupError, TypeError, ValueError):
-        # Another release may store a field in another form, which must not hide the whole timeline.
+        # Another release may have stored a field in another form, which must not hide the whole timeline.
         return message
 
 

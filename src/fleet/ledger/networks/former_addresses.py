@@ -9,8 +9,8 @@ only at the second boot, and only a filter keeps the guest from using them until
 | `former`    | a filtered interface does so, or in place of the row above    | the node confirms the stopped guest, |
 |             |                                                               | or has rebooted it                   |
 
-A `former` row stays while an old copy of the domain may run (`old_copies.py`). `reliance.outdated` finds it for the
-node's confirmation.
+A `former` row stays while an old copy of the domain may run (`old_copies.py`). `address_dependencies.outdated`
+finds it for the node's confirmation.
 """
 
 from sqlalchemy import Connection

@@ -234,7 +234,7 @@ def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
 
 
 def with_stock(changes: bytes, at: int, stock: Stock, limit_memory_mb: int) -> bytes:
-    """Replace the GPUs and supplies of one node. They go into the header, where every release reads the GPUs."""
+    """Replace the GPUs and supplies of one node. They go into the header."""
     source = RecordReader(CHANGES, changes)
     writer = RecordWriter()
     writer.blobs.append(source.rest())

@@ -182,7 +182,7 @@ def _awaits_read_back(db: Database, old: DiskSnapshot) -> bool:
 def keep_last_copies(db: Database, instance_uuid: str) -> None:
     """Take the last scheduled snapshot of each data disk that the instance no longer has out of the rotation.
 
-    Every rotation begins with this, so it does not matter in which way or under which release a disk went.
+    Every rotation begins with this, so it does not matter in which way a disk went.
     """
     snapshots = disk_snapshots.scheduled_with_data_disks(db, instance_uuid)
     instance = instances.get(db, instance_uuid) if snapshots else None

@@ -11,7 +11,7 @@ EXACT_REVISION: Final = "exact_revision"
 
 
 def revision_in(metadata: Mapping[str, str]) -> int | None:
-    """Writes of 0.5.0 and earlier kept `exact_revision`, so the attribute may belong to an earlier record."""
+    """stored(0.5.0): its writes kept `exact_revision`, so the attribute may belong to an earlier record."""
     shown = metadata.get("revision", "")
     exact = metadata.get(EXACT_REVISION)
     if exact and shown == _before(int(exact)):

@@ -15,7 +15,7 @@ SET = Sql("UPDATE disk_snapshots SET guest_settings = :settings WHERE uuid = :uu
 
 
 def get(source: Source, snapshot_uuid: str) -> SavedGuest | None:
-    """None: the snapshot is imported, or an earlier release has taken it."""
+    """None: the snapshot is imported. stored(0.4.0): its snapshots have no settings either."""
     stored = GET.scalar(source, uuid=snapshot_uuid)
     return SavedGuest(**json.loads(stored)) if stored else None
 

@@ -10,7 +10,7 @@
 | the reconciler has not seen the load yet   | waits                              | fails                           |
 
 A rebuild of the ledger skips an instance with an open operation, so nothing waits for the rebuild. The gate reads only
-the ledger. It therefore holds for the workers of each release, and no silent node delays it.
+the ledger, so no silent node delays it.
 """
 
 from typing import Final, NamedTuple

@@ -22,7 +22,7 @@ class RestoreChoice:
 
     @property
     def subset(self) -> list[str] | None:
-        """None: it restores the whole snapshot, as every release can."""
+        """None: it restores the whole snapshot."""
         return self.restored if len(self.restored) < len(self.snapshot.disks) else None
 
     @property
