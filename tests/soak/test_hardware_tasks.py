@@ -39,6 +39,7 @@ def site():
             sf_database_url="sqlite:////var/lib/sf/fleet.db",
             sf_redis_url="redis://h1/0",
             sf_validate_config=False,
+            sf_manage_hypervisor=False,
         )
         (site.folder / "tasks.yml").write_text(TASKS)
         site.hosts["h1"].run(STAND_IN)
