@@ -175,9 +175,11 @@ def test_a_second_run_removes_extra_grants_and_a_third_changes_nothing(server, r
     assert as_root(server, rendered["accounts"] + rendered["grants"]) == []
 
 
-def test_grants_on_a_dropped_table_stay_for_a_rollback(server, rendered):
-    as_root(server, "CREATE TABLE gone (id INT); GRANT SELECT ON gone TO sf_api; DROP TABLE gone")
+def test_grants_on_a_table_of_the_earlier_release_stay(server, rendered):
+    as_root(server, "CREATE TABLE gone (id INT); GRANT SELECT ON gone TO sf_api")
+    assert as_root(server, rendered["grants"]) == []
 
+    as_root(server, "DROP TABLE gone")
     assert as_root(server, rendered["grants"]) == []
 
     as_root(server, "REVOKE SELECT ON gone FROM sf_api")  # fails without the grant

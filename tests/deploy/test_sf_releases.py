@@ -93,6 +93,14 @@ def test_upgrade_that_has_changed_only_the_ledger_is_undone_too(site):
     assert site.roll_back() == ["old"] * 3
 
 
+def test_attempt_that_was_given_up_leaves_no_stale_files(site):
+    site.install(ALL, "new")
+    site.roll_out(ALL, "old", "+changed", release=OLD)
+    site.roll_out(ALL, "new")
+
+    assert site.roll_back() == ["old+changed"] * 3
+
+
 def test_later_rollouts_are_undone_alone_unless_the_upgrade_is_named(site):
     site.roll_out(ALL, "new")
     site.roll_out(ALL, "patched")

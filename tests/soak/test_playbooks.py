@@ -16,7 +16,7 @@ from tests.deploy.images import build_wheel
 from tests.deploy.roots import Run
 from tests.deploy.site import PrivateNetwork
 from tests.hypervisor.conftest import host_packages
-from tests.soak.other_releases import check_out
+from tests.soak.other_releases import check_out, with_next_format
 
 __all__ = ["host_packages"]
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
@@ -254,6 +254,25 @@ def test_installation_of_a_release_is_upgraded_and_rolled_back(release, wheel, h
         fleet(site, "ctl audit-domains")
         assert fleet(site, "instance show newer")["state"] == "running"
         assert guest_pid in qemu_pids(site.hosts["h1"])
+
+
+def test_node_can_miss_an_upgrade_or_its_rollback(site, wheel, tmp_path):
+    newer = with_next_format(wheel, tmp_path)
+    node = site.hosts["h2"]
+    before = everywhere(site, RELEASE)
+
+    with node.disconnected():
+        play(site, "rollout.yml", "--limit=!h2", sf_fleet_wheel=newer)
+    play(site, "rollback.yml", sf_rollback_confirmed=True)
+    assert everywhere(site, RELEASE) == before
+
+    play(site, "rollout.yml", sf_fleet_wheel=newer)
+    with node.disconnected():
+        play(site, "rollback.yml", "--limit=!h2", sf_rollback_confirmed=True)
+    play(site, "rollback.yml", "--limit=h2", sf_undo_upgrade=True)
+
+    assert everywhere(site, RELEASE) == before
+    fleet(site, "ctl audit-domains")
 
 
 @contextlib.contextmanager

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import fleet
+from fleet.release import LEDGER_FORMAT
 from tests.tidy.tree import ROOT, files, refuse, text_of
 
 INDEX = Path("docs/README.md")
@@ -127,6 +128,15 @@ def test_stored_marks_name_a_release() -> None:
 
     assert marks
     refuse(f"{path}: stored({named}) must name one of {releases}" for path, named in marks if named not in releases)
+
+
+def test_each_version_has_a_ledger_format_of_its_own() -> None:
+    """Only the format keeps a control host that has missed an upgrade away from the ledger."""
+    _, table = text_of(UPGRADE_PAGE).split(RELEASE_TABLE)
+    formats = dict(re.findall(r"(?m)^\| (\d\S+) \|.*\| (r\d+) \|$", table))
+
+    assert formats[fleet.__version__] == LEDGER_FORMAT
+    assert len(set(formats.values())) == len(formats)
 
 
 def test_no_code_is_marked_as_serving_an_earlier_release() -> None:

@@ -5,7 +5,8 @@
   ansible.builtin.command:
     argv: "{{ sf_as_ledger_user + [sf_upgraded_fleet, '--json', 'ctl', 'check-rollback'] }}"
     chdir: /
-  delegate_to: "{{ sf_upgraded_control[0] }}"
+  # Ansible evaluates this also in a run without a control host, which skips the task.
+  delegate_to: "{{ sf_upgraded_control | first | default(inventory_hostname) }}"
   register: sf_checked
   changed_when: false
   failed_when: "'state' not in sf_checked.stdout | default('{}', true) | from_json"

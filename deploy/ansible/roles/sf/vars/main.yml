@@ -18,10 +18,10 @@ sf_upgraded_fleet: >-
   /opt/sf/venvs/{{ (hostvars[sf_upgraded_control[0]].sf_history.stdout | from_json).upgrade_venv }}/bin/fleet
 sf_is_rolling_back: >-
   {{ (hostvars | sf_histories_of_run(sf_upgraded_control)).values() | map(attribute='is_rolling_back') is any }}
-# A release with the same ledger format needs no backup.
+# If an upgrade has failed before its backup, the record is still that of the upgrade before.
 sf_loads_backup: >-
   {{ sf_upgraded_control != [] and (sf_ledger.state in ['migrating', 'loading']
-  or (sf_ledger.state == 'migrated' and sf_ledger.present_format != sf_ledger.ledger_format)) }}
+  or (sf_ledger.state == 'migrated' and sf_ledger.present_format != sf_plan.release | sf_ledger_format)) }}
 sf_backup_hosts: >-
   {{ sf_upgraded_control | map('extract', hostvars) | selectattr('ansible_facts.nodename', 'eq', sf_ledger.host)
   | map(attribute='inventory_hostname') }}
