@@ -66,7 +66,9 @@ CHANGED = {
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
     r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",
     r"/attention (?!conditions|unknown)\w+": "0.6.0 lists only conditions",
-    r"/nodes.* worker (evacuates|forks|resizes|updates)": "every worker of a release can do these",
+    r"/nodes.* worker (announces_stop|evacuates|forks|resizes|updates)": "every worker of a release can do these",
+    r"/instances/\S+ actions change_disc": "reworded: a disc is a CD-ROM",
+    r"/operations.* cancel_requested_at": "0.1.0 has written the cancel of a migration only to its step",
     r"/top busiest \d+ (?!cpu_use)\w+": "equally busy guests come in any order; the loads are compared",
 }
 """Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""
@@ -362,6 +364,8 @@ def bring_to_present(ledger: Ledger) -> None:
             name = column["name"]
             if name.endswith("_at") and not column.get("computed"):
                 execute(ledger.database, f"UPDATE {table} SET {name} = {name} + {elapsed_us} WHERE {name} > 0")
+    # These nodes send no sample, so after a pause the tasks would wait for them.
+    execute(ledger.database, "UPDATE leases SET expires_at = 1 WHERE expires_at = 0")
     loading.stamp(ledger.database)  # an upgrade loads no dump, so no guest must wait for a survey of the nodes
 
 

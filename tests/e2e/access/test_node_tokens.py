@@ -60,7 +60,7 @@ class Pair:
 
     def publish(self, node_id: int, guest_memory: dict | None = None, **sample):
         report = {"sample": {"node_name": self.node, "metrics": METRICS, **sample}, "guest_memory": guest_memory or {}}
-        return self.call("samples.publish", reports={node_id: report})
+        return self.call("samples.publish", reports={node_id: report}, follows_pace=False)
 
 
 @pytest.fixture
