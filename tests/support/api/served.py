@@ -166,6 +166,13 @@ class Served:
         answer = self._set_up("PUT", f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
         assert answer.status_code == 200, answer.text
 
+    def node_access(self, name: str) -> dict[str, object]:
+        """Give a registered node a token, and return the settings with which its daemons reach this API."""
+        token_file = self.folder / f"{name}.token"
+        token_file.touch(0o600)
+        token_file.write_text(self._set_up("POST", f"/nodes/{name}/token", None).json()["token"])
+        return {"API_URL": self.url, "NODE_TOKEN_FILE": token_file}
+
 
 @dataclass
 class As:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psutil
@@ -15,7 +18,7 @@ from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
-from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.api.served import Served
 from tests.support.ledger import fleet_setup
 from tests.support.services.placement_setup import context, created, node
 
@@ -33,16 +36,22 @@ FOREIGN = "6b7e0000-0000-4000-8000-000000000002"
 
 
 @pytest.fixture
-def database(hosts_folder: Path) -> Database:
-    database = Database(f"sqlite:///{hosts_folder}/ledger.db")
-    migrate_quickly(database)
-    return database
+def api(hosts_folder: Path, redis_url: str) -> Iterator[Served]:
+    folder = Path(tempfile.mkdtemp(prefix="api-", dir=hosts_folder))  # the hosts can read the node's token there
+    with Served(folder, f"sqlite:///{folder}/ledger.db", redis_url, workers=1) as served:
+        yield served
 
 
-def daemon(host_name: str, folder: Path) -> list[str | Path]:
+@pytest.fixture
+def database(api: Served) -> Iterator[Database]:
+    with closing(Database(api.database_url)) as database:
+        yield database
+
+
+def daemon(api: Served, host_name: str, folder: Path) -> list[str | Path]:
     """Configure a node that owns half of this machine, and return the command that measures it."""
     settings = {
-        "DATABASE_URL": f"sqlite:///{folder}/ledger.db",
+        **api.node_access("n1"),
         "NODE_NAME": "n1",
         "NODE_SHARE": "0.5",
         "NODE_NETWORKS": "default=user",
@@ -61,7 +70,7 @@ def measured(database: Database) -> NodeView:
 
 
 def test_sample_has_libvirts_figures_and_nodes_share_of_machine(
-    libvirt_host: LibvirtHost, database: Database, hosts_folder: Path
+    libvirt_host: LibvirtHost, api: Served, database: Database, hosts_folder: Path
 ) -> None:
     ctx = context(database)
     node(database, ctx, "n1")
@@ -72,7 +81,7 @@ def test_sample_has_libvirts_figures_and_nodes_share_of_machine(
         (hosts_folder / "guest.xml").write_text(xml)
         libvirt_host.run(["virsh", "create", "--paused", hosts_folder / "guest.xml"])
     try:
-        libvirt_host.run([*daemon(libvirt_host.state.name, hosts_folder), "--once"], timeout=120)
+        libvirt_host.run([*daemon(api, libvirt_host.state.name, hosts_folder), "--once"], timeout=120)
     finally:
         for uuid in (own, FOREIGN):
             libvirt_host.run(["virsh", "destroy", uuid])
@@ -89,10 +98,10 @@ def test_sample_has_libvirts_figures_and_nodes_share_of_machine(
 
 
 def test_figures_are_unknown_until_daemon_reconnects_to_libvirtd(
-    host_packages: Path, database: Database, hosts_folder: Path
+    host_packages: Path, api: Served, database: Database, hosts_folder: Path
 ) -> None:
     fleet_setup.register(database, "n1")
-    service = [str(word) for word in daemon("host-b", hosts_folder)]
+    service = [str(word) for word in daemon(api, "host-b", hosts_folder)]
     host = LibvirtHost(host_packages, hosts_folder / "host-b", {hosts_folder / "daemon.log": service})
     try:
         (hosts_folder / "guest.xml").write_text(GUEST.format(uuid=FOREIGN, owner="", memory_mb=16))

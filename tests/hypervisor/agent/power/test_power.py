@@ -25,7 +25,7 @@ from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
-from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.api.served import Served
 from tests.support.ledger import fleet_setup
 from tests.support.services.placement_setup import context, created, node
 
@@ -39,20 +39,19 @@ SECONDS_MAX = 120
 class Node:
     """A node whose worker runs beside a libvirtd. A test can make it wait at a fault point."""
 
-    def __init__(self, packages: Path, folder: Path, redis_url: str) -> None:
-        self.db = Database(f"sqlite:///{folder}/ledger.db")
-        migrate_quickly(self.db)
+    def __init__(self, packages: Path, folder: Path, api: Served) -> None:
+        self.db = Database(api.database_url)
         self.ctx = context(self.db, node_metrics_max_age_seconds="900")
         node(self.db, self.ctx, "n1")
-        self.redis = connect(redis_url)
+        self.redis = connect(api.redis_url)
         self.markers = folder / "markers"
         self.markers.mkdir()
         points = [f"worker_{when}_hypervisor_{kind}" for when in ("before", "after") for kind in KINDS]
         for point in points:
             self.pass_by(point)
         settings = {
-            "DATABASE_URL": f"sqlite:///{folder}/ledger.db",
-            "REDIS_URL": redis_url,
+            **api.node_access("n1"),
+            "REDIS_URL": api.redis_url,
             "NODE_NAME": "n1",
             "NODE_NETWORKS": "default=user",
             "LIBVIRT_URI": machine.uri("host-k"),
@@ -112,9 +111,11 @@ class Node:
 @pytest.fixture(scope="module")
 def real_node(host_packages: Path, redis_server: RedisServer) -> Iterator[Node]:
     folder = Path(tempfile.mkdtemp(prefix="fleet-kill-", dir="/tmp"))
-    made = Node(host_packages, folder, redis_server.url())
-    yield made
-    made.close()
+    (folder / "api").mkdir()
+    with Served(folder / "api", f"sqlite:///{folder}/ledger.db", redis_server.url(), workers=1) as api:
+        made = Node(host_packages, folder, api)
+        yield made
+        made.close()
     shutil.rmtree(folder)
 
 
