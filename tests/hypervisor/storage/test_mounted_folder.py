@@ -3,6 +3,7 @@
 import os
 import signal
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,8 @@ from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import DAEMONS, SETTINGS, make_pool
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.hanging_mount import DEVICE, hanging
-from tests.servers import wait_until
+from tests.servers import HOST, wait_until
+from tests.support.rigs.api_load import Api
 from tests.support.rigs.rig import WAIT_SECONDS_MAX, Rig
 
 pytestmark = [
@@ -41,8 +43,18 @@ def rig(hosts_folder: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
 
 
 @pytest.fixture
-def host(rig: Rig, host_packages: Path, hosts_folder: Path) -> Iterator[LibvirtHost]:
-    settings = {name.removeprefix("FLEET_"): value for name, value in rig.environment.items()}
+def node_access(rig: Rig) -> dict[str, str]:
+    """The settings with which the node's daemons reach the rig's API."""
+    token_file = rig.folder / "n1.token"
+    token_file.touch(0o600)
+    with closing(Api(rig)) as api:
+        token_file.write_text(api.client().call("POST", "/nodes/n1/token").body["token"])
+    return {"API_URL": f"http://{HOST}:{api.port}", "NODE_TOKEN_FILE": str(token_file)}
+
+
+@pytest.fixture
+def host(rig: Rig, node_access: dict[str, str], host_packages: Path, hosts_folder: Path) -> Iterator[LibvirtHost]:
+    settings = {name.removeprefix("FLEET_"): value for name, value in rig.environment.items()} | node_access
     settings |= {**SETTINGS, "NODE_NAME": "n1", "NODE_STORAGE": "nfs", "LIBVIRT_URI": machine.uri("n1")}
     make_pool("bulk", rig.folder / "bulk")
     settings["NODE_STORAGE_POOLS"] = f"bulk={rig.folder}/bulk"
