@@ -80,6 +80,7 @@ class PoolFiles:
                 assert self._key(node, disk) in self.contents or disk.name in spec.unconfirmed_disks
             else:
                 self.contents[self._key(node, disk)] = "blank"
+        return ()
 
     def _migrate(self, node, spec):
         for disk in self.site.instance(spec.uuid).disks:

@@ -103,7 +103,7 @@ def changed(db: Database, since: int) -> CounterChanges:
     return CounterChanges(
         rows=[row[1:] for row in rows if row[0] == "node"],
         storages={row[1]: StorageUse(*row[2:]) for row in rows if row[0] == "storage"},
-        holds={node_id: tuple(row[2]) for row in rows if row[0] == "hold" for node_id in row[1]},
+        holds={node_id: tuple(row[2]) for row in rows if row[0] == "hold" for node_id in row[1] or ()},
         now_us=next(int(row[1]) for row in rows if row[0] == "now"),
     )
 

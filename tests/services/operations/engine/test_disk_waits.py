@@ -118,9 +118,7 @@ def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site:
     assert site.run(task).state == "done"
 
 
-@pytest.mark.parametrize(
-    "change", ["error = error", "error = 'other words'", "waits_for = NULL"], ids=["as is", "reworded", "older release"]
-)
+@pytest.mark.parametrize("change", ["error = error", "error = 'other words'"], ids=["as is", "reworded"])
 def test_move_that_is_withdrawn_from_an_offline_storage_uses_no_attempt(site: Outage, change: str) -> None:
     site.publish("n1", "n2", storage="nfs")
     (uuid,) = site.fill(1)

@@ -15,9 +15,17 @@ from tests.support.rigs.rig import Rig
 pytestmark = pytest.mark.system
 
 
+def record_receives(monkeypatch, specs: list) -> None:
+    def receive(_driver, spec, *_arguments, **_options):
+        specs.append(spec)
+        return ()
+
+    monkeypatch.setattr(SimulatedHypervisor, "receive", receive)
+
+
 def test_migration_of_a_rebuilt_instance_waits_for_its_host_name(rig: Rig, monkeypatch) -> None:
     received = []
-    monkeypatch.setattr(SimulatedHypervisor, "receive", lambda _self, spec, *_, **__: received.append(spec))
+    record_receives(monkeypatch, received)
     monkeypatch.setattr("fleet.services.operations.moves.migrate.ASK_AGAIN_SECONDS", 0)
     made = rig.create(name="renamed", placement={"node": "n1"})
     rig.carry_out(made.operation_id)
@@ -46,7 +54,7 @@ def test_new_seed_is_in_utc_and_a_moved_one_keeps_its_offset(rig: Rig, monkeypat
         create(driver, spec, progress)
 
     monkeypatch.setattr(SimulatedHypervisor, "create", record_create)
-    monkeypatch.setattr(SimulatedHypervisor, "receive", lambda _self, spec, *_, **__: specs.append(spec))
+    record_receives(monkeypatch, specs)
     made = rig.create(placement={"node": "n1"})
     rig.carry_out(made.operation_id)
     info = GuestInfo(host_name="web", seed_utc_offset_seconds=reported)
