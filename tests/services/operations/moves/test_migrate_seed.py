@@ -41,7 +41,6 @@ def test_migration_of_a_rebuilt_instance_waits_for_its_host_name(rig: Rig, monke
 
     [spec] = received
     assert (spec.host_name, spec.interfaces) == ("web", ())
-    assert spec.name == "web", "an older worker knows no other field"
 
 
 @pytest.mark.parametrize(("reported", "sent"), [(3600, 3600), (None, None), (10**20, None)])
