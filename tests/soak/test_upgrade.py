@@ -67,13 +67,16 @@ class HostsOfAnyRelease(ThreeHosts):
 
     def play(self, playbook, *arguments, fails=False, **values):
         log = self.site.folder / "playbook.log"
-        log.write_text("")
         inventory = self.site.inventory / "hosts.yml"
         command = ["ansible-playbook", "-i", inventory, playbook, *arguments, "-e", json.dumps(values, default=str)]
         self.site.run("sh", "-c", f'"$@" >{log} 2>&1; echo "exit $?" >>{log}', "sh", *command)
         output = log.read_text()
         assert output.endswith("exit 0\n") is not fails, output[-6000:]
         return output
+
+    def begin_play(self, pool, playbook, **values):
+        (self.site.folder / "playbook.log").write_text("")  # `await_task` must not find an earlier run's tasks
+        return pool.submit(self.play, playbook, **values)
 
     def await_task(self, name, playing):
         log = self.site.folder / "playbook.log"
@@ -161,7 +164,7 @@ def test_upgrade_during_a_migration_and_a_snapshot(fleet, wheel):
     last_message = fleet.sql("SELECT COALESCE(MAX(id), 0) FROM notifications")  # no mail server takes any
 
     with ThreadPoolExecutor() as pool, limited_pause(fleet, "the upgrade"):
-        playing = pool.submit(fleet.play, "rollout.yml", sf_fleet_wheel=wheel)
+        playing = fleet.begin_play(pool, "rollout.yml", sf_fleet_wheel=wheel)
         fleet.await_task("Give each daemon its paths", playing)
         moved.host.run(f"virsh suspend {moved.uuid}")  # see `Guest.move_to`
         fleet.command(f"instance migrate {moved.name} --to {destination.name} --bandwidth 1")
