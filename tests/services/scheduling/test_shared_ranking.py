@@ -98,6 +98,17 @@ def test_unequal_creates_share_the_order_but_pass_their_own_stages(db, sizes):
     assert all(row.node.startswith("large") for row in rows if row.request["cpus"] == 16)
 
 
+def test_sizes_that_drop_the_same_nodes_for_other_reasons_have_records_of_their_own(db):
+    ctx, _ = fleet(db)
+    placement_setup.node(db, ctx, "tiny", cpus=1, memory_mb=1024)
+    bodies = [{"cpus": 2}, {"cpus": 3}, {"memory_mb": 4096}, {"memory_mb": 5000}]
+
+    rows = placed(ctx, [waiting(**body) for body in bodies])
+
+    assert len({row.seed for row in rows}) == 1
+    assert rows[0].record == rows[1].record != rows[2].record == rows[3].record
+
+
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     "body",

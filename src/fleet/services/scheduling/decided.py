@@ -67,7 +67,7 @@ class Decided:
     decision: Decision
     choice: Choice
     version: str  # of this release
-    encoded: bytes = b""  # the decision, if an equal request has encoded it already
+    encoded: bytes = b""  # the decision, if one with the same result was encoded already
 
     @property
     def refused(self) -> bool:
@@ -98,7 +98,7 @@ class Decided:
 
     def for_equal(self, applicant: Applicant) -> "Decided":
         """Return the decision for a request that differs only in its name."""
-        return replace(self, applicant=applicant, request=applicant.request, encoded=self._record)
+        return replace(self, applicant=applicant, request=applicant.request, encoded=self.record)
 
     def first_candidate(self) -> Candidate:
         return self.candidate(self.first_try, self.notes)
@@ -168,7 +168,7 @@ class Decided:
             changes=self.view.changes,
             neighbours=self.view.neighbours,
             mix=encode_mix(mix) if mix else b"",
-            record=self._record,
+            record=self.record,
             request=self._stored_request,
             walk=walk,
             summary=summary,
@@ -176,7 +176,7 @@ class Decided:
         )
 
     @cached_property
-    def _record(self) -> bytes:
+    def record(self) -> bytes:
         return self.encoded or encode_decision(self.decision)
 
     @cached_property

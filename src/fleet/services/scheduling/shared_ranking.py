@@ -12,6 +12,7 @@ none of them has taken. A stored decision replays like any other, and its walk s
 """
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -30,6 +31,8 @@ PLAIN_FIELDS: Final = fields_with(Ranking.SHARED)
 _other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))
 _UNSET: Final = _other_fields(PlacementRequest(cpus=1, memory_mb=1))
 
+_Result = tuple[bytes, list[tuple[str, str, bytes]]]  # the nodes to try; those that each stage and reason has dropped
+
 
 class _Ranked(NamedTuple):
     """A decision on the shared view, before any node is taken."""
@@ -37,10 +40,17 @@ class _Ranked(NamedTuple):
     request: dict[str, Any]  # without its name
     decided: Decided
     takeable: int
+    result: _Result
 
     @classmethod
-    def of(cls, decided: Decided) -> "_Ranked":
-        return cls(_nameless(decided.request), decided, takeable(decided.decision, decided.choice))
+    def of(cls, decided: Decided, earlier: Sequence["_Ranked"] = ()) -> "_Ranked":
+        """Most sizes fit on the same nodes. Such decisions have the same record, which is encoded only once."""
+        request = _nameless(decided.request)
+        result = _result_of(decided)
+        alike = None if decided.refused else next((ranked for ranked in earlier if ranked.result == result), None)
+        if alike is None:
+            return cls(request, decided, takeable(decided.decision, decided.choice), result)
+        return cls(request, replace(decided, encoded=alike.decided.record), alike.takeable, result)
 
 
 class SharedRanking:
@@ -116,7 +126,7 @@ class SharedRanking:
         request = _nameless(applicant.request)
         ranked = next((ranked for ranked in self._ranked if ranked.request == request), None)
         if ranked is None:
-            ranked = _Ranked.of(self._in_shared_order(applicant))
+            ranked = _Ranked.of(self._in_shared_order(applicant), self._ranked)
             self._ranked.append(ranked)
         choice = ranked.decided.choice
         within_reach = choice.nodes[: ranked.takeable + 1]
@@ -137,6 +147,12 @@ class SharedRanking:
             choice=choose(decision, failing=self._ctx.failing.last()),
             version=first.version,
         )
+
+
+def _result_of(decided: Decided) -> _Result:
+    stages = decided.trace.masks().items()
+    dropped = [(stage, reason, mask.tobytes()) for stage, reasons in stages for reason, mask in reasons.items()]
+    return decided.choice.nodes.tobytes(), dropped
 
 
 def _nameless(request: PlacementRequest) -> dict[str, Any]:
