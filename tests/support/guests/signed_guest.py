@@ -27,7 +27,7 @@ PARTITION_START: Final = MIB
 SECTOR_BYTES: Final = 512
 
 # GRUB measures its commands into PCR 8, so they do not touch the seal. The timer check fails on a busy emulator.
-GRUB_CONFIG: Final = "linux /vmlinuz console=ttyS0 quiet no_timer_check\ninitrd /tiny /tools\nboot\n"
+GRUB_CONFIG: Final = "linux /vmlinuz console=ttyS0 quiet no_timer_check cryptomgr.notests\ninitrd /tiny /tools\nboot\n"
 # `noda`: after three power cuts, the TPM would otherwise lock these keys as if someone guessed their passwords.
 SEAL: Final = """#!/bin/sh -e
 export TPM2TOOLS_TCTI=device:/dev/tpmrm0

@@ -59,6 +59,13 @@ def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
     }  # fmt: skip
 
 
+@pytest.mark.parametrize(("domain_type", "skips_them"), [("kvm", False), ("qemu", True)])
+def test_only_an_emulated_kernel_skips_the_self_tests_of_its_ciphers(domain_type: str, skips_them: bool) -> None:
+    xml = domain_xml(SPEC, replace(HOST, domain_type=domain_type), replace(FILES, kernel=Path("/k")), NETWORKS)
+
+    assert ("cryptomgr.notests" in ET.fromstring(xml).findtext("os/cmdline", "")) is skips_them
+
+
 def test_guest_has_the_screen_that_grub_needs_but_nobody_can_connect_to_it() -> None:
     assert [model.get("type") for model in element().findall("devices/video/model")] == ["vga"]
     assert element().find("devices/graphics") is None

@@ -174,8 +174,10 @@ def add_boot(system: ET.Element, host: Host, files: GuestFiles, *, saves_buffers
             add(system, "initrd", text=str(files.initrd))
         # With memory slots, Linux reserves 64 MiB of bounce buffers. virtio needs none, and a small guest would panic.
         buffers = " swiotlb=128" if saves_buffers else ""
+        # Under emulation, the self-tests of the ciphers take a fifth of the kernel's start.
+        self_tests = " cryptomgr.notests" if host.domain_type == "qemu" else ""
         serial_port = "ttyAMA0" if host.arch == AARCH64 else "ttyS0"
-        add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{buffers}")
+        add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{self_tests}{buffers}")
     else:
         add(system, "boot", dev="hd")
 
