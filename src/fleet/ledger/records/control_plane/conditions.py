@@ -11,7 +11,6 @@ from fleet.ledger.records import events
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.model.conditions.notification import Tracked
 
-_KNOWN_KINDS: Final = frozenset(map(str, ConditionKind))
 _CHANGING: Final = (
     "severity",
     "object",
@@ -39,9 +38,8 @@ FORGET_MUTES = Sql("DELETE FROM condition_mutes WHERE ends_at <= {now}")
 
 
 def histories(source: Source) -> dict[str, Tracked]:
-    """Return them by id. A kind that only an earlier release had is left out."""
-    rows = ALL.all(source)
-    return {row["id"]: _tracked(row) for row in rows if row["id"].partition(":")[0] in _KNOWN_KINDS}
+    """Return them by id."""
+    return {row["id"]: _tracked(row) for row in ALL.all(source)}
 
 
 def present(source: Source) -> dict[str, Condition]:
