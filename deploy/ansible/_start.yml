@@ -15,11 +15,17 @@
       vars:
         sf_units: "{{ sf_control_daemons | select('eq', 'sf-api') }}"
 
-    - name: Register the nodes that are new
+- name: Register the nodes that are new
+  hosts: hypervisors:network_nodes:database_nodes:&sf_switching
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Register this node
       ansible.builtin.import_role:
         name: sf
         tasks_from: register
-      when: sf_node_daemons != [] and not ansible_check_mode
+      when: not ansible_check_mode
 
 # Each release has rules of its own.
 - name: Give each node its Redis account
