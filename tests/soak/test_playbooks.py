@@ -256,6 +256,16 @@ def test_installation_of_a_release_is_upgraded_and_rolled_back(release, wheel, h
         assert guest_pid in qemu_pids(site.hosts["h1"])
 
 
+def test_check_mode_previews_an_upgrade_and_stops_nothing(site, wheel, tmp_path):
+    state = f"{RELEASE}; {PIDS}; ls -R /opt/sf/releases"
+    before = everywhere(site, state)
+
+    done = play(site, "rollout.yml", "--check", sf_fleet_wheel=with_next_format(wheel, tmp_path))
+
+    assert "all daemons stop" in done.output
+    assert everywhere(site, state) == before
+
+
 def test_node_can_miss_an_upgrade_or_its_rollback(site, wheel, tmp_path):
     newer = with_next_format(wheel, tmp_path)
     node = site.hosts["h2"]

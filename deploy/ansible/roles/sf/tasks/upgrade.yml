@@ -37,7 +37,9 @@
 
     - name: Name the backup, and show the warnings of the migration
       ansible.builtin.debug:
-        msg: "{{ sf_upgraded.stderr_lines + ['rollback.yml needs %(archive)s on %(host)s' % sf_upgrade_record] }}"
+        msg: |-
+          rollback.yml needs {{ sf_upgrade_record.archive }} on {{ sf_upgrade_record.host }}
+          {{ sf_upgraded.stderr }}
       vars:
         sf_upgrade_record: "{{ sf_upgraded.stdout | from_json }}"
       when: inventory_hostname == sf_ledger_host
