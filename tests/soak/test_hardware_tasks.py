@@ -13,9 +13,12 @@ TASKS = """
 - hosts: hypervisors
   gather_facts: false
   tasks:
-    - ansible.builtin.include_role: {name: sf, tasks_from: "{{ sf_step }}"}
-      loop: [check, preflight, generate, install, configure, activate]
-      loop_control: {loop_var: sf_step}
+    - ansible.builtin.import_role: {name: sf, tasks_from: check}
+    - ansible.builtin.import_role: {name: sf, tasks_from: preflight}
+    - ansible.builtin.import_role: {name: sf, tasks_from: generate}
+    - ansible.builtin.import_role: {name: sf, tasks_from: install}
+    - ansible.builtin.import_role: {name: sf, tasks_from: configure}
+    - ansible.builtin.import_role: {name: sf, tasks_from: activate}
 """
 CELLS = "/sys/devices/system/node"
 POOL = f"{CELLS}/node0/hugepages/hugepages-1048576kB"
@@ -41,6 +44,8 @@ def site():
             sf_validate_config=False,
             sf_manage_hypervisor=False,
         )
+        groups = {"control": {"hosts": {"c1": {}}}, "hypervisors": {"hosts": {"h1": {}}}}
+        (site.inventory / "hosts.yml").write_text(json.dumps(groups))
         (site.folder / "tasks.yml").write_text(TASKS)
         site.hosts["h1"].run(STAND_IN)
         changes(site)
