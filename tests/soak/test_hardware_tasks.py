@@ -31,6 +31,10 @@ echo 'Node 0 MemTotal: 1073741824 kB' >{CELLS}/node0/meminfo
 echo 0 | tee {POOL}/nr_hugepages {POOL}/surplus_hugepages
 echo 2 >{POOL}/free_hugepages
 """
+LEDGER_WITHOUT_NODES = """#!/bin/sh
+echo '{"status": 404}'
+exit 1
+"""
 PAGES = {"sf_node_huge_pages": {"1G": {0: 2}}}
 
 
@@ -48,6 +52,7 @@ def site():
         (site.inventory / "hosts.yml").write_text(json.dumps(groups))
         (site.folder / "tasks.yml").write_text(TASKS)
         site.hosts["h1"].run(STAND_IN)
+        site.hosts["c1"].run("install -D /dev/stdin /opt/sf/sf-deploy", stdin=LEDGER_WITHOUT_NODES)
         changes(site)
         site.hosts["h1"].run("/opt/sf/sf-deploy record 1")
         yield site
