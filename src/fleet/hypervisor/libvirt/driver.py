@@ -49,6 +49,7 @@ from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
+from fleet.hypervisor.libvirt.guest.device_models import device_features
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS
 from fleet.hypervisor.libvirt.guest.keyboard import open_keyboard
 from fleet.hypervisor.libvirt.guest.screen import open_screen
@@ -57,7 +58,6 @@ from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
 from fleet.hypervisor.libvirt.hardware.assignment import HardwareAssigner
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
-from fleet.hypervisor.libvirt.hardware.device_models import device_features
 from fleet.hypervisor.libvirt.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
