@@ -139,7 +139,12 @@ def _unquoted(written: str, line_number: int) -> str:
             raise BadGuest(f"line {line_number} lacks its closing quotation mark; copy the file again")
     else:
         value = written.partition("#")[0].strip()
-    return _ESCAPES.sub(lambda run: decode(bytes.fromhex(run[0].replace("|", ""))), value)
+    return _ESCAPES.sub(lambda run: _unescaped(run[0]), value)
+
+
+def _unescaped(run: str) -> str:
+    """`decode` expects an ASCII character first, as in a whole file."""
+    return decode(b"= " + bytes.fromhex(run.replace("|", "")))[2:]
 
 
 def _in_boot_order(drives: list[str], settings: _Settings) -> list[str]:

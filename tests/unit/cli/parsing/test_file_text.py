@@ -85,6 +85,7 @@ def test_byte_of_no_character_set_leaves_the_rest_readable(tmp_path: Path) -> No
         ("|22", '"'),
         ("|C3|BC", "ü"),
         ("|FC", "ü"),
+        ("|85", "…"),
         ("|F6|DF", "öß"),
         ("|80", "€"),
         ("|E8|A1|A8", "表"),
