@@ -36,6 +36,7 @@ from fleet.hypervisor.libvirt.boot.variable_watch import VariableWatch
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
 from fleet.hypervisor.libvirt.connection import LibvirtConnection, LibvirtLane, destroy
 from fleet.hypervisor.libvirt.creation import GuestCreation
+from fleet.hypervisor.libvirt.device_models import device_features
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.copies import GuestCopies
@@ -49,7 +50,6 @@ from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
-from fleet.hypervisor.libvirt.guest.device_models import device_features
 from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS
 from fleet.hypervisor.libvirt.guest.keyboard import open_keyboard
 from fleet.hypervisor.libvirt.guest.screen import open_screen

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from fleet.hypervisor.libvirt.guest.device_models import device_features
+from fleet.hypervisor.libvirt.device_models import device_features
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.model.nodes.features import Feature
 
