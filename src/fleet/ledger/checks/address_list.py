@@ -1,13 +1,11 @@
 """Adds the addresses that no create has reserved: those of adopted and rebuilt guests.
 
-stored(0.4.0): its guests lack the rows for what they rely on, and those of 0.1.0 lack all rows.
-
 Such a guest has its address already, so a duplicate can only be reported, and kept from any third instance.
 What the guest relies on is added too (`networks/address_dependencies.py`). The progress is in `addresses_listed`:
 
 | value       | meaning                                                                                      |
 |-------------|----------------------------------------------------------------------------------------------|
-| `no`        | the default; set again when the node reports on the guest                                    |
+| `no`        | the default; set again when the node reports on the guest, or a revision needs further rows  |
 | `duplicate` | another instance has one of them, and an event says so; tried again, as that one may be gone |
 | `yes`       | each address has its row, or is shared between an adopted guest and its successor            |
 """

@@ -1,7 +1,6 @@
 """Counts the memory of GPU guests as locked where their charges do not.
 
 That happens if a guest was admitted before its node's first sample with GPUs. The guest exists, so no guard applies.
-stored(0.2.0): its charges count no locked memory, and only the node's next sample tells whether the node has any.
 """
 
 from fleet.ledger.apply import apply

@@ -58,7 +58,7 @@ class PoolSample:
 
 
 def pools_in(metrics: Mapping[str, Any]) -> dict[str, PoolSample]:
-    """Read the pools of a sample that the API has accepted. stored(0.5.0): its samples have further fields."""
+    """Read the pools of a sample. The API accepts unknown fields, so they are left out here."""
     reported = metrics.get(METRIC)
     if not isinstance(reported, Mapping):
         return {}

@@ -112,7 +112,7 @@ class PlacedInstances:
         try:
             request = self._request(instance, held[0])
             reason = self._reason_to_stay(instance, request)
-        except InvalidRequest:  # an earlier release has accepted it
+        except InvalidRequest:  # stored(0.5.0): it, or an earlier release, accepted what today's checks refuse
             request = PlacementRequest(cpus=1, memory_mb=1)
             reason = "unable to migrate"
         if reason:

@@ -67,6 +67,12 @@ def add_instances(db: Database) -> None:
         insert(db, "operations", uuid=uuid, instance_uuid=uuid, params={"awaited_copies": ["copy"]}, **delete)
     insert(db, "charges", instance_uuid="charged", role="primary")
 
+    for uuid, request in (("own-schedule", {"snapshot_every_seconds": 86_400}), ("under-policy", {})):
+        instance(uuid, request=request)
+        insert(
+            db, "snapshot_schedules", instance_uuid=uuid, keep=3, policy="*", policy_window="01:00-05:00", opens_at=7
+        )
+
 
 def add_moves(db: Database) -> None:
     for uuid, named in (("unnamed", None), ("replaced", "replaced-ended"), ("named", "named-older"), ("none", None)):
@@ -191,6 +197,15 @@ def test_arm64_images_get_uefi(migrated: Database) -> None:
         "arm64": {**IMAGE, "arch": "arm64", "firmware": "uefi"},
         "node": {"arch": "arm64"},
     }
+
+
+def test_own_schedule_no_longer_stands_for_a_policy(migrated: Database) -> None:
+    listing = "SELECT instance_uuid, keep, policy, policy_window, opens_at FROM snapshot_schedules ORDER BY 1"
+
+    assert [tuple(row.values()) for row in rows(migrated, listing)] == [
+        ("own-schedule", 3, None, "", None),
+        ("under-policy", 3, "*", "01:00-05:00", 7),
+    ]
 
 
 def test_tasks_get_the_later_keys(migrated: Database) -> None:

@@ -31,6 +31,7 @@ def upgrade() -> None:
     _name_holders_of_reservations()
     _remove_supplies_of_removed_nodes()
     _give_arm64_images_uefi()
+    _detach_own_schedules()
     rewrite("instances", _guest, key=("uuid",), columns=("origin",), documents=("guest", "request"), where=REPORTED)
     rewrite("instances", _sent_to_sf, key=("uuid",), documents=("shakenfist_request",))
     rewrite("tasks", _task, key=("id",), columns=("kind", "node", MOVE_COUNT), documents=("details", "params"))
@@ -139,6 +140,16 @@ def _give_arm64_images_uefi() -> None:
         documents=("answer",),
         where="JSON_EXTRACT(answer, '$.initrd_sha256') IS NOT NULL",
     )
+
+
+def _detach_own_schedules() -> None:
+    """When 0.4.0 gave a guest a schedule with the interval of its policy, it reused the policy's row."""
+    op.execute("""
+        UPDATE snapshot_schedules SET policy = NULL, policy_window = '', covered_at = 0, saved_at = 0, opens_at = NULL
+        WHERE policy IS NOT NULL AND EXISTS (
+            SELECT 1 FROM instances i WHERE i.uuid = snapshot_schedules.instance_uuid
+                AND JSON_EXTRACT(i.request, '$.snapshot_every_seconds') > 0)
+    """)
 
 
 def _guest(row: Row) -> Row | None:

@@ -10,7 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql
 from fleet.ledger.records.snapshots.descents import MAY_HAVE_REPLACED
 
-# `history_at` lacks the times of a rebuilt or restored ledger. stored(0.4.0): it did not write the column.
+# `history_at` lacks the times of a rebuilt or restored ledger.
 LATEST_STORED = Sql(f"""
     SELECT {{greatest}}(i.descent_at,
         (SELECT COALESCE(MAX(s.taken_at), 0) FROM disk_snapshots s WHERE s.instance_uuid = i.uuid),

@@ -36,8 +36,6 @@ PAGE = newest_of_states(
 # A snapshot's own time never goes back, so after a clock that was ahead only its operation has the true one.
 READ = Sql(f"""
     SELECT i.uuid, {COVER} AS cover, {COLUMNS},
-        JSON_EXTRACT(i.request, '$.snapshot_every_seconds') AS own_every_seconds,
-        JSON_EXTRACT(i.request, '$.snapshot_keep') AS own_keep,
         r.policy, r.policy_window, r.every_us, r.keep AS row_keep, r.covered_at, r.saved_at, r.opens_at, r.due_at,
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS last_good_at,
@@ -77,8 +75,6 @@ class Guest:
     uuid: str
     policy: SnapshotPolicy | None  # that covers it
     schedule: PolicySchedule | None
-    own_every_seconds: int
-    own_keep: int
     last_good_at_us: int | None
     last_scheduled_at_us: int | None
 
@@ -119,10 +115,7 @@ def _add(batch: Batch, change: Change) -> None:
     guest = change.guest
     wanted = change.wanted
     if wanted is None:
-        if guest.own_every_seconds:  # stored(0.4.0): it has left the policy's row if the interval was the same
-            snapshot_schedules.change(batch, guest.uuid, guest.own_every_seconds, guest.own_keep)
-        else:
-            snapshot_schedules.leave_policy(batch, guest.uuid)
+        snapshot_schedules.leave_policy(batch, guest.uuid)
         return
     if change.ends_rotation:
         LEAVE_ROTATION.into(batch, instance=guest.uuid)
@@ -139,11 +132,4 @@ def _guest(row: Record) -> Guest:
         due_at_us = None if row["opens_at"] is None else row["due_at"]
         schedule = from_row(PolicySchedule, row, every_us=row["every_us"], keep=row["row_keep"], due_at_us=due_at_us)
     is_covered = row["cover"] in {Cover.CLUSTER_POLICY, Cover.NAMESPACE_POLICY}
-    return from_row(
-        Guest,
-        row,
-        policy=policy_of(row) if is_covered else None,
-        schedule=schedule,
-        own_every_seconds=int(row["own_every_seconds"] or 0),
-        own_keep=int(row["own_keep"] or 0),
-    )
+    return from_row(Guest, row, policy=policy_of(row) if is_covered else None, schedule=schedule)

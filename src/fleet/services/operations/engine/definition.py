@@ -137,7 +137,7 @@ def definition_from(
         overrides["board_version"] = board_version_of(instance.guest, at_create=saved_version)
     definition = definition_of(operation, instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
     only_disks = operation.leased.only_disks
-    # stored(0.2.0): it has queued such operations without admitting the snapshot's data disks.
+    # stored(0.2.0): it queued such operations without admitting the snapshot's data disks, and no revision may admit.
     if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
         return Definition(None, "the data disks of its snapshot were not admitted; repeat the request")
     try:
