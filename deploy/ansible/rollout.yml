@@ -16,3 +16,6 @@
   ansible.builtin.import_playbook: _release.yml
   vars:
     sf_rolling: true
+
+- name: Show what you must do after an upgrade
+  ansible.builtin.import_playbook: _upgrade_steps.yml

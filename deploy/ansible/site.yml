@@ -16,3 +16,6 @@
 
 - name: Check migration between the hypervisors
   ansible.builtin.import_playbook: _pairs.yml
+
+- name: Show what you must do after an upgrade
+  ansible.builtin.import_playbook: _upgrade_steps.yml

@@ -72,7 +72,7 @@ def test_rollback_before_any_write_gives_back_each_row(site, ledger_format):
 def test_empty_database_gets_tables_and_no_backup(site):
     upgraded = site.succeeds("upgrade-ledger", site.backups)
 
-    assert upgraded == {"before": None, "after": migrate.head(), "archive": None, "host": None}
+    assert upgraded == {"before": None, "after": migrate.head(), "archive": None, "host": None, "steps": []}
     checked = site.ctl("check-rollback")
     assert (checked.code, checked.json["state"], checked.json["present_format"]) == (4, "none", migrate.head())
 

@@ -25,18 +25,24 @@ NOTHING_TO_UNDO: Final = 4
 def migrate_db(cli: CliContext, config: Config = None) -> None:
     """Create the tables, or upgrade them without a backup, while all daemons are stopped. Safe to repeat.
 
-    Warns of guests that share a MAC address.
+    Prints what you must do after the upgrade, and warns of guests that share a MAC address.
     """
     from fleet.ledger.db import migrate
+    from fleet.ledger.upgrades.record import UpgradeState
     from fleet.services.audit.upgrade import last_upgrade
+    from fleet.services.upgrade_steps.catalogue import steps_after_upgrade
 
     with open_database(config, any_format=True) as database:
         before = migrate.current(database)
-        upgrade = _migrate(database, last_upgrade(database))
+        begun = last_upgrade(database)
+        upgrade = _migrate(database, begun)
         after = migrate.current(database)
+        # Each roll-out runs this command, so an upgrade that has ended earlier has no steps.
+        from_format = begun.from_format if begun and begun.state is UpgradeState.MIGRATING else before
+        steps = steps_after_upgrade(database, from_format)
     if upgrade is None and before not in {None, after}:
         note("this took no backup, so it cannot be rolled back; `fleet ctl upgrade-ledger` takes one")
-    cli.output.record({"before": before, "after": after})
+    _print_migration(cli, {"before": before, "after": after}, steps)
 
 
 def upgrade_ledger(
@@ -47,18 +53,32 @@ def upgrade_ledger(
 ) -> None:
     """Back up the ledger for a rollback, and upgrade its tables, while all daemons are stopped.
 
-    Safe to repeat: the backup stays the same, unless the earlier release has written since.
+    Prints what you must do. Safe to repeat: the backup stays the same, unless the earlier release has written since.
     """
     from fleet.ledger.db import migrate
     from fleet.services.audit.upgrade import back_up
+    from fleet.services.upgrade_steps.catalogue import steps_after_upgrade
 
     with open_database(config, any_format=True) as database:
         before = migrate.current(database)
         begun = back_up(database, folder, _this_host(config), from_version=from_version, now=datetime.now(UTC))
         upgrade = _migrate(database, begun)
         after = migrate.current(database)
+        steps = steps_after_upgrade(database, upgrade.from_format if upgrade else before)
     backup = {"archive": upgrade and upgrade.archive, "host": upgrade and upgrade.host}
-    cli.output.record({"before": before, "after": after, **backup})
+    _print_migration(cli, {"before": before, "after": after, **backup}, steps)
+
+
+def _print_migration(cli: CliContext, facts: dict[str, object], steps: list[str]) -> None:
+    if not cli.output.is_human:
+        cli.output.record(facts | {"steps": steps})
+        return
+    cli.output.record(facts)
+    if steps:
+        cli.output.text()
+        cli.output.text("What you must do:", style="bold")
+    for number, step in enumerate(steps, start=1):
+        cli.output.text(f"{number}. {step}", hang=3)
 
 
 def _migrate(database: "Database", upgrade: "Upgrade | None") -> "Upgrade | None":

@@ -44,6 +44,17 @@
         sf_upgrade_record: "{{ sf_upgraded.stdout | from_json }}"
       when: inventory_hostname == sf_ledger_host
 
+    - name: Keep the steps for the end of the run
+      ansible.builtin.set_fact:
+        sf_upgrade_steps: "{{ (sf_upgraded.stdout | from_json).steps }}"
+      when: inventory_hostname == sf_ledger_host
+
+    # A run that fails later does not reach its end, and the next one may find nothing left to upgrade.
+    - name: What you must do
+      ansible.builtin.debug:
+        msg: "{{ sf_upgrade_steps }}"
+      when: sf_upgrade_steps | default([]) != []
+
     - name: Grant access to new tables
       ansible.builtin.import_role:
         name: sf_mariadb
