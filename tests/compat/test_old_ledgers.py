@@ -69,6 +69,7 @@ CHANGED = {
     r"/nodes.* worker (announces_stop|evacuates|forks|resizes|updates)": "every worker of a release can do these",
     r"/instances/\S+ actions change_disc": "reworded: a disc is a CD-ROM",
     r"/operations.* cancel_requested_at": "0.1.0 has written the cancel of a migration only to its step",
+    "/placements/survival survives": "counts the data too; the stranded instances of each loss are compared",
     r"/top busiest \d+ (?!cpu_use)\w+": "equally busy guests come in any order; the loads are compared",
 }
 """Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""

@@ -337,6 +337,7 @@ def record_lost_guest(server, rig):
 def follow_snapshot_policy(server, owner):
     """The lost guest gets its schedule, and loses it with the policy."""
     as_root(server, "UPDATE instances SET disk_gb = disk_gb + 1 WHERE namespace = 'lost'")
+    as_root(server, "DELETE FROM snapshot_policies")  # that of a new fleet would cover the other guests
     snapshot_policies.change(owner, "lost", {"every_seconds": 86_400, "window": "01:00-05:00"}, by="test")
     with closing(Database(url(server, "reconciler"))) as db:
         PolicySweep(db).advance()

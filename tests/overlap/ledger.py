@@ -187,6 +187,7 @@ def _empty_ledger() -> bytes:
             cluster_config.store(database, key, value)
         database.close()
         with closing(sqlite3.connect(f"{folder}/ledger.db", isolation_level=None)) as connection:
+            connection.execute("DELETE FROM snapshot_policies")  # its start is a real time, which no seed repeats
             connection.execute("PRAGMA journal_mode = DELETE")
             connection.execute("DELETE FROM events")  # these four have the real time
             connection.execute("UPDATE config SET updated_at = 0")

@@ -46,7 +46,7 @@ def test_guest_of_frozen_host_restarts_elsewhere_with_its_data(trial):
         return second
 
     wait_until(starts_on_host_a, seconds=SECONDS_MAX, what="the guest starts on host-a")
-    losses = {loss["loss"]: loss for loss in trial.fleet("capacity --survive node")["items"]}
+    losses = {loss["loss"]: loss for loss in trial.fleet("capacity --survive node", exit_code=1)["items"]}
     assert losses["sim-01"]["not_recovered"]["reason"] == "not_in_file"
     assert {item["node"]: item["reason"] for item in trial.fleet("capacity")["items"]}["sim-01"] == "not_in_file"
     assert not power_switch.is_on(state, "host-b")

@@ -40,7 +40,7 @@ class Chain:
     """Each block is fetched and unpacked once, from the newest file that has it."""
 
     def __init__(self, files: Sequence[StoredFile], sums: StoredFile) -> None:
-        self._readers = [Qcow2Reader(file.read) for file in files]
+        self._readers = [Qcow2Reader(file.read, is_in_chain=True) for file in files]
         self._sums = sums
         self.disk_bytes = self._readers[0].disk_bytes
         for reader in self._readers:

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import zstandard
 
+from fleet.disk_stream import increment_mark
 from fleet.disk_stream.stored_file import GAP_BYTES_MAX, DamagedDisk
 from fleet.disk_stream.sums import WINDOW_BYTES_MAX
 
@@ -45,7 +46,7 @@ class Cluster(NamedTuple):
 class Qcow2Reader:
     """Its methods raise DamagedDisk."""
 
-    def __init__(self, read: Callable[[int, int], bytes]) -> None:
+    def __init__(self, read: Callable[[int, int], bytes], *, is_in_chain: bool = False) -> None:
         """`read` takes an offset and a count, and returns fewer bytes only at the end of the file."""
         self._read = read
         fields = _HEADER.unpack(self._read_exactly(0, _HEADER.size))
@@ -53,7 +54,11 @@ class Qcow2Reader:
         features, compression = of_version_3 if version == 3 else (0, 0)
         if magic != b"QFI\xfb" or version not in {2, 3} or not 9 <= cluster_bits <= 21:
             raise DamagedDisk("a file has no valid qcow2 header")
-        if backing or encryption or features & ~(_DIRTY_FEATURE | _COMPRESSION_FEATURE | _SUBCLUSTERS_FEATURE):
+        needs_other_file = bool(backing)  # stored(0.5.0): its increments have no mark
+        if needs_other_file and is_in_chain:
+            needs_other_file = not increment_mark.is_marked(self._read_exactly(0, increment_mark.MARKED_BYTES))
+        unknown_features = features & ~(_DIRTY_FEATURE | _COMPRESSION_FEATURE | _SUBCLUSTERS_FEATURE)
+        if needs_other_file or encryption or unknown_features:
             raise DamagedDisk("a file is encrypted, is marked as corrupt, or needs another file")
 
         self.disk_bytes: int = disk_bytes

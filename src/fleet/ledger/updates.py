@@ -40,7 +40,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.ledger.records.snapshots import snapshot_schedules, unsaved_guests
 from fleet.model.capacity.admission import Busy, Charge
 from fleet.model.domains.domain import DomainRecord
 from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
@@ -433,6 +433,8 @@ def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) 
         snapshot_schedules.change(batch, after.uuid, every_seconds, after.request.get("snapshot_keep", 0))
     if "snapshot_policy" in result.changed and "snapshot_policy" in after.request:  # it is stored only if it is off
         snapshot_schedules.leave_policy(batch, after.uuid)
+    if "snapshot_policy" in result.changed:
+        unsaved_guests.END_WAIVER.into(batch, uuid=after.uuid)
     for event in new_events:
         events.record(batch, *event[:5], by=event.by)
     batch.send()

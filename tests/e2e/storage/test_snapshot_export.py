@@ -13,9 +13,10 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.base.units import GIB, MIB
 from tests.hypervisor.conftest import host_packages, qemu_img
 from tests.servers import wait_until
-from tests.support.api.served import Fleet
+from tests.support.api.served import Fleet, clean_environment
 from tests.support.programs.browser import open_page
 from tests.support.programs.preset_plane import preset_plane
+from tests.support.programs.releases import Release, installed
 
 __all__ = ["host_packages", "qemu_img"]
 
@@ -54,6 +55,16 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace
 def assert_is_whole(exported: Path, disk: Path) -> None:
     subprocess.run(["qemu-img", "check", exported], check=True)
     subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", exported, disk], check=True)
+
+
+def test_client_of_0_5_0_joins_marked_increments(served: SimpleNamespace, tmp_path: Path) -> None:
+    old = Release("0.5.0", installed("35f31f73") or pytest.skip("the old wheel needs the history with 35f31f73"))
+    access = {"FLEET_URL": served.url, "FLEET_KEY_FILE": str(served.key_file), "XDG_CACHE_HOME": str(tmp_path)}
+    exported = tmp_path / "last.qcow2"
+
+    subprocess.run(old.cli("snapshot", "export", "last", str(exported)), env=clean_environment() | access, check=True)
+
+    assert_is_whole(exported, served.disk)
 
 
 def test_web_console_joins_the_chain(served: SimpleNamespace, tmp_path: Path) -> None:

@@ -90,7 +90,7 @@ def test_overview_says_whether_a_host_may_die(page: Page) -> None:
     page.activate("No. The loss of a host could need a person.")
 
     subjects = ["Database", "Redis", "API", "Reconciler", "Storage", "Fencing", "Room"]
-    subjects += ["Ledger backups", "Guest backups"]
+    subjects += ["Backups", "Guest backups"]
     assert page.texts(".status-checks strong") == subjects
     assert "systemctl restart sf-backup" in page.texts(".status-checks code")
     assert page.fits()

@@ -14,7 +14,6 @@ from fleet.config import load_settings
 from fleet.ledger.checks import troubles
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instance_queries import instance_search
@@ -23,6 +22,7 @@ from fleet.services.explaining import timeline
 from fleet.services.monitoring import expiring, node_troubles, overview
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.api.api_client import ADMIN, client_for
+from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.scale import long_tables
 from tests.support.scale.long_tables import INSTANCE, NODE, ROWS, TENANT
 
@@ -117,7 +117,7 @@ def filled(mariadb: MariaDBServer, tmp_path_factory: pytest.TempPathFactory) -> 
     settings = load_settings(None, {"FLEET_BLOBS_PATH": str(folder), "FLEET_SNAPSHOTS_PATH": f"{folder}/snapshots"})
     with fresh_database(mariadb) as url, closing(Database(url, pool_size=1)) as db:
         with closing(Database(url)) as owner:
-            migrate(owner)
+            migrate_quickly(owner)
             long_tables.fill(owner)
         context = bootstrap.with_parts(settings, db, lambda _wake: None, {})
         yield Reader(db, {name: client_for(context, lambda who=caller: who) for name, caller in CALLERS.items()})

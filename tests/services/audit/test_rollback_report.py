@@ -57,10 +57,15 @@ def test_each_change_is_listed_but_nothing_that_fleet_measures(site):
 
 
 @pytest.mark.parametrize(
-    ("ledger_format", "kinds"),
-    [("r0022", ["instance", "instance", "snapshot", "image"]), ("r0027", ["instance", "snapshot"]), (LAST_FORMAT, [])],
+    ("ledger_format", "manifest_format", "kinds"),
+    [
+        ("r0022", 3, ["instance", "instance", "snapshot", "image"]),
+        ("r0027", 3, ["instance", "snapshot"]),
+        (LAST_FORMAT, 3, []),
+        (LAST_FORMAT, 5, ["snapshot"]),
+    ],
 )
-def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, kinds):
+def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, manifest_format, kinds):
     site.load(ledger_format)
     uuid = rows(site.db, "SELECT uuid FROM disk_snapshots WHERE state = 'ready'")[0]["uuid"]
     execute(site.db, "UPDATE disk_snapshots SET state = 'creating' WHERE uuid = :uuid", uuid=uuid)
@@ -72,7 +77,7 @@ def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, 
     assert "missing or damaged" in json.dumps(site.ctl("check-rollback").json["unreadable"])
     folder = site.folder / "snapshots" / uuid
     folder.mkdir(parents=True)
-    manifest = Manifest(format=3, snapshot=disk_snapshots.get(site.db, uuid), image=None)
+    manifest = Manifest(format=manifest_format, snapshot=disk_snapshots.get(site.db, uuid), image=None)
     (folder / MANIFEST).write_text(manifest.model_dump_json())
 
     unreadable = site.ctl("check-rollback").json["unreadable"]

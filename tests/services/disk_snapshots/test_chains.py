@@ -40,7 +40,7 @@ def test_parent_is_the_last_snapshot_in_the_history_of_the_disk(site: Outage, gu
     second = guest.take()
     assert (parents(first), parents(second)) == ({"root": ""}, {"root": first.uuid})
     assert second.chain_bytes == second.stored_bytes + first.size_bytes
-    assert [store_of(site).manifest(snapshot.uuid).format for snapshot in (first, second)] == [1, 3]
+    assert [store_of(site).manifest(snapshot.uuid).format for snapshot in (first, second)] == [1, 5]
 
     guest.restore(first)
     assert parents(guest.take()) == {"root": first.uuid}

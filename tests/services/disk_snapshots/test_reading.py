@@ -96,6 +96,15 @@ def test_download_of_a_whole_disk_refuses_an_increment(site: Outage, increment: 
     assert as_admin.get("/snapshots/full/disk").status_code == 200
 
 
+def test_qemu_refuses_an_increment_alone(site: Outage, increment: DiskSnapshot, qemu_img, tmp_path: Path) -> None:
+    file = store_of(site).folder / increment.uuid / "disk.increment.qcow2"
+
+    ended = subprocess.run(["qemu-img", "convert", file, tmp_path / "x"], capture_output=True, text=True, check=False)
+
+    assert ended.returncode == 1
+    assert "use fleet snapshot export" in ended.stderr
+
+
 def test_range_needs_the_lease_and_a_file_of_the_chain(site: Outage, increment: DiskSnapshot) -> None:
     later = taken(site, increment.instance_uuid)
     leased = operations.lease(site.db, restoring(site, increment), "w", 60)

@@ -188,7 +188,7 @@ def test_survival_keeps_room_in_a_local_pool_and_none_in_a_shared_one(db):
 
     assert placement_setup.refused(create(ctx, request_with(disks(bulk=1)))).stage == "failure_reserve"
     report = loss_report.report(ctx, "node", 10)
-    assert report["survives"]
+    assert report["has_room"]
     lost = [restart["lost_disks"] for loss in report["items"] for restart in loss["instances"]]
     assert lost == [["root", "default", "bulk"]] * 2
 

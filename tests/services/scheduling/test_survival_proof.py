@@ -49,7 +49,7 @@ def large_guest_with_two_ways_out(db):
 
 
 def survives(ctx):
-    return report(ctx, "node", 1000)["survives"]
+    return report(ctx, "node", 1000)["has_room"]
 
 
 def messages(db, uuid):

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from typer import Exit
 
 from fleet.cli.capacity.loss_report import show_survival
 from fleet.cli.printing.output import Output, OutputFormat
@@ -22,26 +23,51 @@ def ctx(db):
     return context
 
 
+def exit_code(ctx, node=None):
+    def get(_path, survive, cursor="", node=None):
+        return loss_report.report(ctx, survive, 9, cursor, node)
+
+    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=SimpleNamespace(get=get))
+    try:
+        show_survival(cli, "node", node, everything=False)
+    except Exit as ending:
+        return ending.exit_code
+    return 0
+
+
+def test_room_without_the_data_is_a_no(ctx, capsys):
+    report = loss_report.report(ctx, "node", 9, node="b")
+
+    assert (report["survives"], report["has_room"], report["keeps_data"]) == (False, True, False)
+    assert exit_code(ctx, "b") == 1
+    assert capsys.readouterr().out.startswith("No: every instance has a destination, but some would lose data.")
+
+
+def test_shared_disk_with_room_survives(db, capsys):
+    ctx = placement_setup.context(db)
+    for name in "ab":
+        placement_setup.node(db, ctx, name, cpus=8, storage="nfs")
+    running(ctx, {"name": "web", "cpus": 1})
+
+    assert exit_code(ctx) == 0
+    assert capsys.readouterr().out.startswith("Yes: every instance has a destination and its data")
+
+
 def test_command_joins_the_pages(ctx, monkeypatch, capsys):
     monkeypatch.setattr(loss_report, "PAGE_SECONDS", 0)
     assert loss_report.report(ctx, "node", 9)["next_cursor"] == "a"
 
-    def get(_path, survive, cursor="", node=None):
-        return loss_report.report(ctx, survive, 9, cursor, node)
-
-    show_survival(
-        SimpleNamespace(output=Output(OutputFormat.HUMAN), api=SimpleNamespace(get=get)), "node", None, everything=False
-    )
+    assert exit_code(ctx) == 1
 
     assert capsys.readouterr().out.splitlines()[:3] == [
         "No: the loss of a leaves 1 of its 1 instances without a destination.",
-        "Instances with a local disk: 2. They lose their data and can only be rebuilt.",
+        "Instances with a local disk: 2. They lose all that no snapshot has.",
         "SURVIVE=node is off. Its reserve lacks 2 vCPUs.",
     ]
 
 
 def test_pinned_instance_has_a_destination_unless_it_is_adopted(db, ctx):
-    assert loss_report.report(ctx, "node", 9, node="b")["survives"]
+    assert loss_report.report(ctx, "node", 9, node="b")["has_room"]
     fleet_setup.execute(db, "UPDATE instances SET origin = 'adopted'")
     assert "adopted" in loss_report.report(ctx, "node", 9, node="b")["items"][0]["instances"][0]["why"]
 

@@ -9,7 +9,7 @@ _definitions: dict[str, list[str]] = {}  # by dialect
 
 
 def migrate_quickly(db: Database) -> None:
-    """For tests that need a ledger, and do not test the migration."""
+    """For tests that need a ledger, and do not test the migration. A new ledger lacks the nightly snapshot policy."""
     dialect = db.engine.dialect.name
     if inspect(db.engine).get_table_names():
         migrate(db)
@@ -19,6 +19,8 @@ def migrate_quickly(db: Database) -> None:
     else:
         migrate(db)
         _definitions[dialect] = definitions_of(db)
+        with db.engine.begin() as conn:
+            conn.exec_driver_sql("DELETE FROM snapshot_policies")
 
 
 def definitions_of(db: Database) -> list[str]:

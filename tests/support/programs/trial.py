@@ -24,10 +24,10 @@ class Trial:
         (url,) = re.findall(r"FLEET_URL=(.+)", (self.state / "env.sh").read_text())
         return url
 
-    def fleet(self, words: str):
+    def fleet(self, words: str, exit_code: int = 0):
         script = f'. "$0"/env.sh; fleet --json {words}'
         done = subprocess.run(["sh", "-c", script, self.state], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == exit_code, done.stdout + done.stderr
         return json.loads(done.stdout) if done.stdout else None
 
     def create(self, name: str, options: str) -> SshGuest:

@@ -4,6 +4,7 @@ import hashlib
 import io
 from collections.abc import Mapping, Sequence
 
+from fleet.disk_stream import increment_mark
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.stored_file import StoredFile
@@ -28,6 +29,8 @@ def qcow2_of(disk_bytes: int, blocks: Blocks, parent: Blocks | None = None) -> b
         elif index not in blocks and index < block_count(disk_bytes):
             writer.write_zeros(index)
     header = writer.finish()
+    if parent is not None:
+        header = increment_mark.marked(header)
     return header + file.getvalue()[len(header) :]
 
 

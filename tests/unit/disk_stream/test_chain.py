@@ -8,6 +8,7 @@ from itertools import islice
 
 import pytest
 
+from fleet.disk_stream import increment_mark
 from fleet.disk_stream.chain import StoredDisk
 from fleet.disk_stream.stored_file import DamagedDisk, StoredFile
 from fleet.disk_stream.sums import BLOCK_BYTES
@@ -120,3 +121,20 @@ def test_long_chain_of_dense_files_needs_little_memory() -> None:
     finally:
         tracemalloc.stop()
     assert peak_bytes < 64 * MIB < count * BLOCK_BYTES
+
+
+def test_chain_may_mix_marked_increments_with_those_of_0_5_0() -> None:
+    newest, older, full = chain_files(VERSIONS[:3])
+    files = [stored_file(file) for file in (newest, increment_mark.unmarked(older, 0), full)]
+
+    assert dict(StoredDisk(files, stored_file(sums_of(*VERSIONS[2]))).open().blocks()) == VERSIONS[2][1]
+
+
+def test_increment_is_no_disk_and_names_no_other_backing_file() -> None:
+    increment, full = chain_files(VERSIONS[:2])
+    sums = stored_file(sums_of(*VERSIONS[1]))
+    foreign = increment.replace(b"/dev/null/", b"/etc/motd/")
+
+    for files, its_sums in (([increment], None), ([foreign, full], sums)):
+        with pytest.raises(DamagedDisk, match="needs another file"):
+            StoredDisk([stored_file(file) for file in files], its_sums).open()

@@ -7,6 +7,7 @@ from fleet.agent.engine.attempt import OperationAttempt
 from fleet.agent.snapshots.snapshot_pieces import ParentSums, PieceSender
 from fleet.agent.snapshots.snapshot_progress import CopyProgress
 from fleet.agent.snapshots.snapshot_store import transfer_errors
+from fleet.disk_stream import increment_mark
 from fleet.disk_stream.copy import ReadableDisk, copy_blocks
 from fleet.disk_stream.qcow2_writer import Qcow2Writer
 from fleet.disk_stream.sums import BadSums, SumsReader, SumsWriter
@@ -88,9 +89,11 @@ def _send_disk(
     sums = SumsWriter(sums_sender.append)
     for step in copy_blocks(disk, file, sums, None if parent is None else SumsReader(parent)):
         progress.advance(step)
+    header = file.finish()
     if parent is not None:
         parent.require_intact()
-    file_sender.finish(header=file.finish())
+        header = increment_mark.marked(header)
+    file_sender.finish(header=header)
     attempt.fault("worker_during_snapshot_copy")
     sums.finish()
     sums_sender.finish()

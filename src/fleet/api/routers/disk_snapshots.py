@@ -30,6 +30,7 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileId, RangeCount, RangeOffset, streamed
+from fleet.disk_stream import increment_mark
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.body_problems import StrictModel
@@ -38,7 +39,7 @@ from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.image import Firmware
 from fleet.model.request import Name
-from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState
+from fleet.model.snapshots.disk_snapshot import SUMS_ID, Damage, DiskSnapshot, DiskSnapshotState
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.access.names import matches
@@ -57,6 +58,8 @@ router = make_router("snapshots")
 _requests: Final = CapacityLimiter(2)
 _exports: Final = CapacityLimiter(2)
 _log = get_logger(__name__)
+# This client refuses a file that names a backing file. It checks the sums of the blocks, and not the file's SHA-256.
+_REFUSES_MARKS: Final = "fleet/0.5.0"
 
 
 def _not_a_uuid(name: str) -> str:
@@ -375,6 +378,7 @@ async def read_file(
     *,
     ctx: ContextDep,
     caller: CallerDep,
+    request: Request,
     snapshot: Reference,
     file: FileId,
     offset: RangeOffset,
@@ -387,7 +391,10 @@ async def read_file(
     store = DiskSnapshotStore(ctx.settings)
     span = range(offset, offset + count)
     read = partial(reading.read_range, ctx.database, store, found, disk_name=disk, file_id=file, span=span)
-    return Response(await run_sync(read, limiter=_exports), media_type=BINARY)
+    content = await run_sync(read, limiter=_exports)
+    if file != SUMS_ID and request.headers.get("user-agent", "").startswith(_REFUSES_MARKS):
+        content = increment_mark.unmarked(content, offset)
+    return Response(content, media_type=BINARY)
 
 
 def _find_holding(ctx: Context, caller: Caller, reference: str, namespace: str | None, disk: str) -> DiskSnapshot:

@@ -15,11 +15,12 @@ from starlette.responses import Response
 from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.problems import errors
 from fleet.api.read_only import has_dry_run
-from fleet.api.routers.instances import refusal_response, sees_nodes
+from fleet.api.routers.instances import refusal_response, sees_nodes, waives_backup
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger.records.requests.group_turns import TURN_SECONDS
+from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.model.errors import GroupInProgress
 from fleet.model.instances.instance_group import GroupRequest
 from fleet.placement.explain.brief import brief_of
@@ -87,6 +88,8 @@ def _create(ctx: Context, caller: Caller, namespace: str, body: GroupRequest, ke
     created = create_group(ctx, namespace, body, key)
     if isinstance(created, Refusal):
         return _refused(ctx, caller, body, created)
+    if waives_backup(caller, namespace, body.instance):
+        unsaved_guests.waive(ctx.database, [member.uuid for member in created.members])
     members = [member.kept() | {"operation_id": member.operation_id or None} for member in created.members]
     return _answer(body, members, created.warnings, 201)
 

@@ -38,12 +38,14 @@ from fleet.api.throttles import ConsoleThreads, CpuThrottle
 from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.instances.guest_warnings import guest_warnings, is_quick_to_check
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name, Reason
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
 from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
@@ -98,6 +100,11 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
 def require_right_to_addresses(caller: Caller, body: InstanceRequest) -> None:
     if body.fixed_addresses and not caller.is_admin:
         raise Forbidden("only the admin can name addresses, because namespaces can share a network")
+
+
+def waives_backup(caller: Caller, namespace: str, body: InstanceRequest) -> bool:
+    """Whether the admin takes a tenant's new guest out of the backups."""
+    return body.snapshot_policy is PolicyUse.OFF and caller.is_admin and namespace != caller.namespace
 
 
 def refusal_response(
@@ -176,6 +183,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
     if isinstance(created, Refusal):
         return await run_sync(_refused_create, state.context, caller, namespace, body, created)
+    if waives_backup(caller, namespace, body):
+        await run_sync(unsaved_guests.waive, state.context.database, [created.uuid])
     content = {
         "uuid": created.uuid,
         "node": created.node or None,

@@ -90,10 +90,9 @@ def _answer(policy: SnapshotPolicy, now: int) -> SnapshotPolicyAnswer:
     window = policy.daily_window
     if window is None:
         return SnapshotPolicyAnswer.of(policy, zone=str(policy.zone), opens_at=None, closes_at=None)
-    opening = window.first_from(now)
-    return SnapshotPolicyAnswer.of(
-        policy, zone=str(policy.zone), opens_at=opening.opens_at_us, closes_at=opening.closes_at_us
-    )
+    opening = window.first_from(max(now, policy.begins_at_us))
+    opens_at_us = max(opening.opens_at_us, policy.begins_at_us)
+    return SnapshotPolicyAnswer.of(policy, zone=str(policy.zone), opens_at=opens_at_us, closes_at=opening.closes_at_us)
 
 
 def _missing(scope: str, problem: str) -> NotFound:

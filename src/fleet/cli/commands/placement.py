@@ -322,7 +322,8 @@ def capacity(
     """Show how many more instances of one size fit, per node and in total, and what limits the number.
 
     The admin also sees which nodes AUTO_EVACUATE would not recover, and why; without options, only that.
-    With --survive, show where each instance could restart after the loss of any one node or rack.
+    With --survive, show where each instance could restart after the loss of any one node or rack. Exit 1 if
+    an instance would have no destination, or would lose data.
     """
     if survive is not None:
         if survive not in {"node", "rack"}:

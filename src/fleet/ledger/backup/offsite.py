@@ -1,13 +1,15 @@
 """What the ledger knows about its off-site copy."""
 
 from dataclasses import asdict, dataclass, fields, replace
-from typing import Any
+from typing import Any, Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.control_plane.summaries import Subject
+
+OVERDUE_HOURS: Final = 48  # from the beginning of one set, so the next has a day to end
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,6 +19,10 @@ class OffsiteState:
     checks: int = 0  # that have passed; the next one reads the following part of the repository
     failure: str | None = None  # of the last run
     host: str = ""  # of the last run
+
+    @property
+    def overdue_at_us(self) -> int:
+        return (self.copied_at_us or self.expected_since_us) + OVERDUE_HOURS * 3_600_000_000
 
 
 def state(db: Database) -> OffsiteState | None:

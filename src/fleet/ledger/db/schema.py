@@ -313,6 +313,7 @@ table(
     column("history_at", Moment, "0", since=29),  # the last reading of `records/snapshots/history_clock.py`
     # Of a recreated instance (`model/instances/identity.py`).
     column("identity_uuid", Uuid, null=True, index=True, since=34),
+    column("is_backup_waived", Boolean, "0", since=41),  # see `records/snapshots/unsaved_guests.py`
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -455,6 +456,7 @@ table(
     column("keep", Integer),
     column("daily_window", String(11)),  # empty: at any time
     column("zone", String(64)),
+    column("begins_at", Moment, "0", since=41),  # set in the policy of a new fleet
     since=34,
 )
 
@@ -464,6 +466,8 @@ table(
     column("host", String(255)),
     column("seen_at", Moment),
     column("free_bytes", BigInteger, null=True, since=18),  # beyond that host's reservation
+    column("problem", Text, null=True, since=41),  # why the host cannot use the store
+    column("problem_at", Moment, "0", since=41),
     since=15,
 )
 

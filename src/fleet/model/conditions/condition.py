@@ -41,6 +41,7 @@ class ConditionKind(StrEnum):
     CLOCK_SKEW = "clock_skew"
     POOL_OFFLINE = "pool_offline"
     POOL_FILLING = "pool_filling"
+    SNAPSHOT_STORE_MISSING = "snapshot_store_missing"
     SNAPSHOT_STORE_FILLING = "snapshot_store_filling"
     NODE_IN_ERROR = "node_in_error"
     NODE_IN_QUESTION = "node_in_question"
@@ -67,6 +68,7 @@ class ConditionKind(StrEnum):
     SNAPSHOT_DAMAGED = "snapshot_damaged"
     SNAPSHOTS_UNVERIFIED = "snapshots_unverified"
     SNAPSHOT_OVERDUE = "snapshot_overdue"
+    GUESTS_UNSAVED = "guests_unsaved"
     BACKUP_OVERDUE = "backup_overdue"
     OFFSITE_FAILED = "offsite_failed"
     OFFSITE_OVERDUE = "offsite_overdue"
@@ -149,6 +151,10 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.POOL_FILLING: Traits(
         "pool", "A pool has under 15% free, or Ceph calls it `nearfull`. Critical under 2%, or if it is full."
     ),
+    ConditionKind.SNAPSHOT_STORE_MISSING: Traits(
+        "cluster",
+        "Scheduled snapshots wait, because the control hosts cannot use `SNAPSHOTS_PATH`, or do not share it.",
+    ),
     ConditionKind.SNAPSHOT_STORE_FILLING: Traits(
         "cluster", "The snapshot store has under 15% free. Critical under 2%.", "FleetSnapshotStoreFilling"
     ),
@@ -219,6 +225,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "A scheduled snapshot is still missing an hour after it was due, or an hour after its policy's time window "
         "closed.",
         "FleetSnapshotsOverdue",
+    ),
+    ConditionKind.GUESTS_UNSAVED: Traits(
+        "cluster", "Guests that are older than a day have no good snapshot, and the admin has not taken them out."
     ),
     ConditionKind.BACKUP_OVERDUE: Traits(
         "cluster", "The database has had no backup for two days.", "FleetBackupOverdue"

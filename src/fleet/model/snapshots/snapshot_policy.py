@@ -27,6 +27,7 @@ class SnapshotPolicy:
     keep: int = KEEP_DEFAULT
     window: str = ""  # empty: at any time
     zone: tzinfo = UTC  # `str` gives its name
+    begins_at_us: int = 0  # no copy begins earlier; only the policy of a new fleet has this, until it is changed
 
     @property
     def namespace(self) -> str | None:
@@ -56,6 +57,7 @@ class SnapshotPolicy:
         window = self.daily_window
         if window is None:
             return None
+        since_us = max(since_us, self.begins_at_us)
         earliest_us = since_us
         if last_at_us is not None and last_at_us <= now_us:  # a later one is from a clock that was ahead
             earliest_us = max(since_us, self._next_after(window, last_at_us))

@@ -27,7 +27,7 @@ REQUEST_FIELDS: Final = {
     "r0027": ("pool", "interfaces", "shutdown_seconds", "disk_iops", "disk_rate_mb", "network_rate_mb"),
     "r0035": ("cdroms", "virtual_hardware", "snapshot_policy", "identity", "variables_reset", "notes", "stopped"),
 }
-MANIFEST_FORMATS: Final = {1: "r0017", 2: "r0022", 3: "r0035", 4: "r0035"}
+MANIFEST_FORMATS: Final = {1: "r0017", 2: "r0022", 3: "r0035", 4: "r0035", 5: "r0040"}
 TODAYS_GUESTS_SINCE: Final = "r0035"  # stored(0.4.0): it knows neither today's seeds nor today's filters
 SIMULATED_NODES_SINCE: Final = "r0035"  # stored(0.4.0): it refuses the newer fields in such a node's file
 SAFEGUARDS_SINCE: Final = "r0027"  # stored(0.3.0): it lacks the rules of docs/adr/0045, and those of Galera

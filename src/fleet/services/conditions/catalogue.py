@@ -6,6 +6,7 @@ from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.services.base.context import Context
 from fleet.services.conditions import (
     of_fencing,
+    of_guest_backups,
     of_guests,
     of_hosts,
     of_nodes,
@@ -30,6 +31,7 @@ def probes(ctx: Context, devices: Mapping[str, FenceDevice]) -> list[Probe]:
         of_storage.store_probe(db),
         of_snapshots.damage_probe(db),
         of_snapshots.backlog_probe(db),
+        of_guest_backups.probe(db),
         of_offsite.probe(db),
         of_hosts.probe(db),
         of_nodes.probe(db),

@@ -11,7 +11,6 @@ from fleet.model.conditions.condition import Condition, Severity, one_line
 from fleet.model.conditions.condition import ConditionKind as Kind
 from fleet.services.conditions.probes import Probe
 
-OVERDUE_HOURS: Final = 48  # from the beginning of one set, so the next has a day to end
 PAUSE_SECONDS: Final = 120.0
 FAILURE_CHARACTERS_MAX: Final = 500
 _NEXT_STEP: Final = (
@@ -35,12 +34,11 @@ def _find(db: Database) -> Iterator[Condition]:
             sentence=f"The last off-site run failed on {state.host}: {failure}.",
             next_step=_NEXT_STEP,
         )
-    overdue_at_us = (state.copied_at_us or state.expected_since_us) + OVERDUE_HOURS * 3_600_000_000
-    if now_us(db) > overdue_at_us:
+    if now_us(db) > state.overdue_at_us:
         yield Condition(
             kind=Kind.OFFSITE_OVERDUE,
             severity=Severity.WARNING,
             sentence="The off-site repository has no complete set from the last two days.",
             next_step=_NEXT_STEP,
-            started_at=overdue_at_us,
+            started_at=state.overdue_at_us,
         )

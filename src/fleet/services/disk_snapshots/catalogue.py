@@ -7,7 +7,13 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances, short_ids
-from fleet.ledger.records.snapshots import disk_snapshots, saved_guests, snapshot_checks, snapshot_hosts
+from fleet.ledger.records.snapshots import (
+    disk_snapshots,
+    saved_guests,
+    snapshot_checks,
+    snapshot_hosts,
+    snapshot_schedules,
+)
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
@@ -204,7 +210,9 @@ def tidy(ctx: Context) -> None:
     A complete snapshot is removed only if its row says `deleted`. The lack of a row may mean that the ledger is behind.
     """
     db = ctx.database
-    if not sharing.unless_hanging(DiskSnapshotStore(ctx.settings).folder.is_dir):  # the first snapshot creates it
+    folder = DiskSnapshotStore(ctx.settings).folder
+    # The first snapshot creates the folder. A schedule must know beforehand whether it can.
+    if not snapshot_schedules.exist(db) and not sharing.unless_hanging(folder.is_dir):
         return
     store = sharing.proven_store(ctx)
     snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)

@@ -3,6 +3,8 @@
 Each host puts a marker into its folder, and then names it in the ledger, again every minute. A host accepts a new
 snapshot only if its folder has the markers of all hosts that were heard from lately, and has snapshots that the ledger
 knows. The second part notices a missing mount on a single host. Reading needs no proof, because each file is verified.
+
+The ledger also has the reason of each host that fails the proof. While all hosts fail it, scheduled snapshots wait.
 """
 
 import hashlib
@@ -10,6 +12,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_hosts
 from fleet.model.errors import Conflict
 from fleet.model.snapshots.disk_snapshot import DiskSnapshotState
@@ -39,6 +42,22 @@ def proven_store(ctx: Context) -> DiskSnapshotStore:
     store = DiskSnapshotStore(ctx.settings)
     host = socket.gethostname()
     own_marker = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
+    try:
+        _prove(db, store, host, own_marker)
+    except Conflict as error:
+        snapshot_hosts.note_problem(db, own_marker, host, error.detail)
+        raise
+    snapshot_hosts.end_problem(db, own_marker)
+    return store
+
+
+def why_no_store(db: Database) -> str | None:
+    """None: a control host can use the store, or none has tried lately."""
+    problems = snapshot_hosts.problems(db, SILENT_SECONDS_MAX)
+    return problems[0] if problems and None not in problems else None
+
+
+def _prove(db: Database, store: DiskSnapshotStore, host: str, own_marker: str) -> None:
     unless_hanging(lambda: store.put_marker(own_marker))
     snapshot_hosts.announce(db, own_marker, host, unless_hanging(store.free_bytes))
 
@@ -54,4 +73,3 @@ def proven_store(ctx: Context) -> DiskSnapshotStore:
         problem = f"SNAPSHOTS_PATH of control host {host} has none of the latest snapshots"
         remedy = "mount the store there; if they are gone, run `fleet ctl rebuild-ledger`"
         raise Conflict(f"{problem}; {remedy}", state="store_not_shared")
-    return store

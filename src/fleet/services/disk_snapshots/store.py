@@ -36,7 +36,7 @@ from fleet.model.snapshots.saved_guest import SavedGuest
 from fleet.storage.files import fresh, fresh_size, rename_durably
 
 MANIFEST: Final = "manifest.json"
-FORMAT_MAX: Final = 4  # of the manifests that this release can read
+FORMAT_MAX: Final = 5  # of the manifests that this release can read
 HIDDEN_MARK: Final = "deleted"
 SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes
 _UUID: Final = re.compile(r"[0-9a-f-]{36}")
@@ -45,7 +45,7 @@ _UUID: Final = re.compile(r"[0-9a-f-]{36}")
 class Manifest(BaseModel):
     """Enough to put a snapshot into an empty ledger. Every later release must be able to read it."""
 
-    format: Literal[1, 2, 3, 4] = 1
+    format: Literal[1, 2, 3, 4, 5] = 1  # stored(0.5.0): its increments have 3 or 4
     snapshot: DiskSnapshot
     image: Image | None
     guest: SavedGuest | None = None  # stored(0.4.0): its manifests have none
@@ -60,11 +60,12 @@ class Manifest(BaseModel):
         | 2      | data disks         | 0.3.0         |
         | 3      | increments         | 0.5.0         |
         | 4      | the state of a TPM | 0.5.0         |
+        | 5      | marked increments  | 0.6.0         |
         """
+        if snapshot.has_increments:
+            return cls(format=5, snapshot=snapshot, image=image, guest=guest)
         if guest is not None and guest.had_tpm:
             return cls(format=4, snapshot=snapshot, image=image, guest=guest)
-        if snapshot.has_increments:
-            return cls(format=3, snapshot=snapshot, image=image, guest=guest)
         return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image, guest=guest)
 
 

@@ -21,7 +21,7 @@ from fleet.model.conditions.condition import CASES_MAX
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import OperationView
 from fleet.model.operations.operation_params import RestoreParams
-from fleet.services.disk_snapshots import remedies
+from fleet.services.disk_snapshots import remedies, sharing
 from fleet.services.monitoring import (
     exceeded_limits,
     expiring,
@@ -101,6 +101,9 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     elif stored_nodes is None or stored_nodes.broken.total:
         stranded = troubles.on_missing_nodes(db, namespace, CASES_MAX)
     duplicates = duplicate_addresses.known(db) if is_admin else []
+    overdue_snapshots = snapshot_schedules.most_overdue(db, namespace, CASES_MAX)
+    if is_admin and overdue_snapshots.total and sharing.why_no_store(db):  # one condition stands for them all
+        overdue_snapshots = Excerpt()
     own = [uuid for uuid in failures.uuids if uuid in failures.own]
     requested = [uuid for uuid in failures.uuids if uuid not in failures.own]
     described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]], is_admin=is_admin)
@@ -122,7 +125,7 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         exceeded_limits=exceeded_limits.read(db, namespace),
         duplicate_addresses=Excerpt(duplicates[:CASES_MAX], len(duplicates)),
         broken_rules=broken_rules,
-        overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, CASES_MAX),
+        overdue_snapshots=overdue_snapshots,
         seconds_without_backup=_overdue_backup_seconds(db) if is_admin else None,
         expiring=expiring.read(db, served_certificate) if is_admin else Excerpt(),
         is_reconciler_silent=is_reconciler_silent,

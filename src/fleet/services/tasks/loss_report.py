@@ -34,7 +34,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     obstacles = recovery_obstacles.read(ctx.database)
     not_running = recovery_obstacles.not_running_instances(ctx.database)
     deadline = ctx.elapsed() + PAGE_SECONDS
-    items = []
+    items: list[dict[str, Any]] = []
     for name, nodes in domains[:limit]:
         restarts = foresee(destinations, [node_index.names[at] for at in nodes], ctx.failing.last())
         obstacle = obstacles.of(name) if kind == "node" else None
@@ -52,9 +52,13 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         )
         if ctx.elapsed() >= deadline:
             break
+    has_room = not any(item["stranded"] for item in items)
+    keeps_data = not any(guest["lost_disks"] or guest["lost_devices"] for item in items for guest in item["instances"])
     return {
         "survive": kind,
-        "survives": not any(item["stranded"] for item in items),
+        "survives": has_room and keeps_data,
+        "has_room": has_room,
+        "keeps_data": keeps_data,
         "enforced": frame.config.survive == "node",
         "headroom": failure_reserve.headroom(frame),
         "recovery_age_seconds": obstacles.age_seconds,

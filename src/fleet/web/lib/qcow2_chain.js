@@ -8,7 +8,15 @@ const COPIED = 1n << 63n;
 const COMPRESSED = 1n << 62n;
 const SECTORS_SHIFT = 54n;
 const OFFSET_MASK = (1n << SECTORS_SHIFT) - 1n;
-const HEADER = { diskBytes: 24, l1Entries: 36, l1Offset: 40, refcountsOffset: 48, refcountClusters: 56 };
+const HEADER = {
+  backingOffset: 8,
+  backingBytes: 16,
+  diskBytes: 24,
+  l1Entries: 36,
+  l1Offset: 40,
+  refcountsOffset: 48,
+  refcountClusters: 56,
+};
 
 const clustersFor = (bytes) => Math.ceil(bytes / CLUSTER);
 const emptyClusters = (bytes) => new DataView(new ArrayBuffer(clustersFor(bytes) * CLUSTER));
@@ -114,6 +122,9 @@ function appendRefcounts(output, header) {
 export async function joinChain(files) {
   const output = new Output();
   const header = await read(files[0], 0, CLUSTER);
+  // An increment names a backing file that cannot be opened (`disk_stream/increment_mark.py`).
+  header.setBigUint64(HEADER.backingOffset, 0n);
+  header.setUint32(HEADER.backingBytes, 0);
   output.append(header);
   const blockCount = clustersFor(Number(header.getBigUint64(HEADER.diskBytes)));
   const l1Table = emptyClusters(header.getUint32(HEADER.l1Entries) * 8);

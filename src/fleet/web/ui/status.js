@@ -15,7 +15,7 @@ const LABELS = {
   storage: "Storage",
   fencing: "Fencing",
   room: "Room",
-  backups: "Ledger backups",
+  backups: "Backups",
 };
 
 const problem = ({ detail, next_step: next }) => [el("p", withCode(detail)), el("p.soft", "Next: ", withCode(next))];

@@ -11,7 +11,8 @@ import pytest
 
 from fleet.cli import app
 from fleet.client import Client
-from fleet.ledger.backup import history
+from fleet.ledger.backup import history, offsite
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import replication
 from fleet.ledger.nodes import node_registry, recovery_obstacles
 from fleet.ledger.records.access import expiries
@@ -272,6 +273,34 @@ def test_storage_and_room_are_judged_without_automatic_recovery(db, ctx):
     assert "AUTO_EVACUATE is off" in found["fencing"]
     assert f"local disk: {fleet_setup.NAMESPACE}/big on d'" in found["storage"]
     assert f"can take {fleet_setup.NAMESPACE}/big on d'" in found["room"]
+
+
+def test_stopped_guest_with_a_local_disk_fails_only_storage(db, ctx):
+    placement_setup.node(db, ctx, "d", cpus=20)
+    running(placement_setup.process(db), {"name": "big", "cpus": 20, "placement": {"node": "d"}})
+    execute(db, "UPDATE instances SET state = 'stopped' WHERE name = 'big'")
+
+    found = problems(ctx)
+
+    assert list(found) == ["storage"]
+    assert f"local disk: {fleet_setup.NAMESPACE}/big on d'" in found["storage"]
+
+
+def test_offsite_copy_counts_once_it_is_configured(db, lease, command):
+    def answer(**changes):
+        offsite.record(db, lease, **changes)
+        return command()
+
+    assert command()[0] == 0
+    assert "off site: not configured" in command()[1]
+    for changes, problem in [
+        ({}, "has no complete set"),
+        ({"copied_at_us": now_us(db) - 49 * 3_600_000_000}, "off-site set is overdue"),
+        ({"copied_at_us": now_us(db), "failure": "no answer", "host": "a"}, "off-site run failed on a"),
+    ]:
+        code, text = answer(**changes)
+        assert (code, problem in text) == (1, True), text
+    assert answer(failure=None)[0] == 0
 
 
 def test_offline_pool_fails_storage(db, ctx):

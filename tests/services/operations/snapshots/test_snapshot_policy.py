@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import coverage, snapshot_policies, snapshot_schedules
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.snapshots.snapshot_policy import CLUSTER
@@ -95,6 +96,21 @@ def test_policy_covers_present_and_future_guests_once_in_each_window(site: Outag
     update_instance(site.context, present, None, InstanceUpdate(snapshot_policy="off"))
     update_instance(site.context, left_out, None, InstanceUpdate(snapshot_policy="on"))
     assert nights.run(1) == [left_out, future]
+
+
+@pytest.mark.parametrize("has_other_policy", [False, True])
+def test_policy_of_a_new_fleet_owes_no_copy_before_it_begins(site: Outage, nights: Nights, has_other_policy) -> None:
+    (uuid,) = site.fill(1)
+    nights.set_policy()
+    if has_other_policy:
+        namespaces.ensure(site.db, "other")
+        nights.set_policy("other")
+    with nights.at(0, "05:30") as at_us:
+        execute(site.db, "UPDATE snapshot_policies SET begins_at = :at WHERE scope = '*'", at=at_us)
+
+    assert nights.run(0, "02:30") == []
+    assert nights.overdue(0, "12:00") == []
+    assert nights.run(1) == [uuid]
 
 
 def test_longest_unsaved_guest_goes_first_and_its_retry_last(site: Outage, nights: Nights) -> None:

@@ -24,7 +24,7 @@ from fleet.model.snapshots.snapshot_coverage import Cover
 from fleet.model.snapshots.snapshot_policy import SnapshotPolicy
 
 IN_USE = Sql("""
-    SELECT EXISTS (SELECT 1 FROM snapshot_policies)
+    SELECT EXISTS (SELECT 1 FROM snapshot_policies WHERE begins_at <= {now})
         OR EXISTS (SELECT 1 FROM snapshot_schedules WHERE policy IS NOT NULL)
 """)
 PAGE = newest_of_states(

@@ -31,7 +31,7 @@ COVER: Final = f"""CASE WHEN i.origin = 'adopted' THEN '{Cover.ADOPTED}'
     WHEN p.scope = '{CLUSTER}' THEN '{Cover.CLUSTER_POLICY}' ELSE '{Cover.NAMESPACE_POLICY}' END"""
 IS_UNDER_POLICY: Final = f"{COVER} IN ('{Cover.CLUSTER_POLICY}', '{Cover.NAMESPACE_POLICY}')"
 
-COLUMNS: Final = "p.scope, p.every_seconds, p.keep, p.daily_window AS `window`, p.zone"
+COLUMNS: Final = "p.scope, p.every_seconds, p.keep, p.daily_window AS `window`, p.zone, p.begins_at"
 GET = Sql(f"SELECT {COLUMNS} FROM snapshot_policies p WHERE scope = :scope")
 LIST = Sql(f"""
     SELECT {COLUMNS} FROM snapshot_policies p WHERE scope > :after [AND (scope = :namespace OR scope = '{CLUSTER}')]
@@ -41,7 +41,7 @@ OF_INSTANCE = Sql(f"SELECT {COLUMNS} FROM instances i {JOIN_POLICY} WHERE i.uuid
 WRITE = Sql("""
     INSERT INTO snapshot_policies (scope, every_seconds, keep, daily_window, zone)
     VALUES (:scope, :every_seconds, :keep, :window, :zone)
-    {or_update} every_seconds = :every_seconds, keep = :keep, daily_window = :window, zone = :zone
+    {or_update} every_seconds = :every_seconds, keep = :keep, daily_window = :window, zone = :zone, begins_at = 0
 """)
 DELETE = Sql("DELETE FROM snapshot_policies WHERE scope = :scope")
 END_ROTATIONS = Sql("""
@@ -77,7 +77,7 @@ def change(db: Database, scope: str, changes: Mapping[str, Any], *, by: str) -> 
     def work(conn: Connection) -> SnapshotPolicy:
         _lock(conn, scope)
         before = get(conn, scope)
-        after = replace(before or SnapshotPolicy(scope=scope), **changes)
+        after = replace(before or SnapshotPolicy(scope=scope), **changes, begins_at_us=0)
         after = replace(after, zone=ZoneInfo(str(after.zone)))  # a change gives its name
         after.check()
         if after != before:

@@ -28,6 +28,7 @@ FIRST = _NEXT_TIME.format(every=":every_us", offset=":offset_us")
 _NEXT = _NEXT_TIME.format(every="every_us", offset="offset_us")
 _OF_INSTANCES = "FROM snapshot_schedules s JOIN instances i ON i.uuid = s.instance_uuid"
 
+EXIST = Sql("SELECT EXISTS (SELECT 1 FROM snapshot_schedules)")
 INSERT = Sql(f"""
     INSERT INTO snapshot_schedules (instance_uuid, every_us, offset_us, keep, due_at, attempt_at)
     VALUES (:uuid, :every_us, :offset_us, :keep, {FIRST}, {FIRST})
@@ -134,6 +135,10 @@ def leave_policy(target: Connection | Batch, uuid: str, keep: int = 0) -> None:
     """End the schedule that a policy has given. Its snapshots rotate on only if their next schedule keeps as many."""
     END_ROTATION_OF_POLICY.into(target, uuid=uuid, keep=keep)
     DELETE_OF_POLICY.into(target, uuid=uuid)
+
+
+def exist(source: Source) -> bool:
+    return bool(EXIST.scalar(source))
 
 
 def keep(source: Source, uuid: str) -> int | None:

@@ -7,6 +7,8 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from fleet.ledger.backup import offsite
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import replication
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.replication import State
@@ -115,13 +117,36 @@ def reconciler(db: Database, attention: Attention) -> Check:
 def backups(db: Database, attention: Attention) -> Check:
     last = summaries.get(db, summaries.Subject.BACKUP)
     next_step = "run `systemctl restart sf-backup` on a control host; `journalctl -u sf-backup` shows its errors"
-    unsettled = _unsettled_after_backup(db)
+    problems = _unsettled_after_backup(db)
     if last is None:
-        problems = [*unsettled, Problem("the ledger has no backup", next_step)]
-        return Check(subject="backups", summary="of the ledger: none yet", problems=problems)
-    summary = f"of the ledger: the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
-    problems = [Problem("the next is overdue", next_step)] if attention.seconds_without_backup else []
-    return Check(subject="backups", summary=summary, problems=[*unsettled, *problems])
+        of_ledger = "none yet"
+        problems.append(Problem("the ledger has no backup", next_step))
+    else:
+        of_ledger = f"the last is {last.age_seconds / 3600:.1f} hours old, on {last.body['host']}"
+        if attention.seconds_without_backup:
+            problems.append(Problem("the next backup of the ledger is overdue", next_step))
+    off_site, offsite_problems = _offsite_copy(db)
+    summary = f"of the ledger: {of_ledger}; off site: {off_site}"
+    return Check(subject="backups", summary=summary, problems=[*problems, *offsite_problems])
+
+
+def _offsite_copy(db: Database) -> tuple[str, list[Problem]]:
+    state = offsite.state(db)
+    if state is None:
+        return "not configured", []
+    now = now_us(db)
+    details = []
+    if state.copied_at_us is None:
+        summary = "none yet"
+        details.append("the off-site repository has no complete set")
+    else:
+        summary = f"the last is {(now - state.copied_at_us) / 3_600_000_000:.1f} hours old"
+        if now > state.overdue_at_us:
+            details.append("the next off-site set is overdue")
+    if state.failure is not None:
+        details.append(f"the last off-site run failed on {state.host}")
+    next_step = "run `fleet ctl offsite run` on a control host; `journalctl -u sf-offsite` shows earlier errors"
+    return summary, [Problem("; ".join(details), next_step)] if details else []
 
 
 def _unsettled_after_backup(db: Database) -> list[Problem]:

@@ -1,4 +1,4 @@
-"""What the loss of each node would mean for its running guests.
+"""What the loss of each node would mean for its running guests, and for the data of all its guests.
 
 It applies the tests of the recovery forecast. The stored forecast has only a node's first obstacle, and none without
 `AUTO_EVACUATE`, so it cannot say whether storage and room would do.
@@ -13,6 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_figures, recovery_obstacles, returns
 from fleet.ledger.nodes.node_figures import SampledNode
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.hardware.hardware import Assignment
 from fleet.model.nodes.node import NodeState
 from fleet.model.nodes.sample import storage_problem
 from fleet.model.storage.storage_pools import pools_in
@@ -32,7 +33,9 @@ class NodeLosses:
     """It leaves out the nodes that are missing already. A guest is given as `NAMESPACE/NAME on NODE`."""
 
     guests_by_node: dict[str, int] = field(default_factory=dict)
-    with_local_disk: list[str] = field(default_factory=list)
+    stopped_guests: int = 0
+    with_local_disk: list[str] = field(default_factory=list)  # this and the next: stopped guests too
+    with_devices: list[str] = field(default_factory=list)
     stranded: list[str] = field(default_factory=list)
     waiting_replicas: list[str] = field(default_factory=list)
     unplanned_nodes: list[str] = field(default_factory=list)  # the time ran out
@@ -53,12 +56,16 @@ def assess(ctx: Context) -> NodeLosses:
     for node in _present_nodes(db):
         for pool in _unusable_pools(node):
             losses.nodes_by_unusable_pool[pool].append(node.name)
-        running = [guest for guest in guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
-        names = {guest.uuid: f"{qualified(guest.namespace, guest.name)} on {node.name}" for guest in running}
+        guests = guests_by_node.guests.get(node.name, ())
+        running = [guest for guest in guests if guest.uuid not in stopped]
+        names = {guest.uuid: f"{qualified(guest.namespace, guest.name)} on {node.name}" for guest in guests}
         losses.guests_by_node[node.name] = len(running)
-        for guest in running:
+        losses.stopped_guests += len(guests) - len(running)
+        for guest in guests:
             if guests_by_node.origins[guest.home].lost_disks(guest):
                 losses.with_local_disk.append(names[guest.uuid])
+            if guest.holdings and Assignment.of(guest.holdings).device_names:
+                losses.with_devices.append(names[guest.uuid])
         if running and ctx.elapsed() >= deadline:
             losses.unplanned_nodes.append(node.name)
             continue

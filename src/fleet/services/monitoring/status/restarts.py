@@ -37,8 +37,11 @@ def storage(losses: NodeLosses) -> Check:
     if losses.with_local_disk:
         detail = f"these guests have a local disk: {listed(sorted(losses.with_local_disk))}"
         problems.append(Problem(detail, "move each disk to a shared pool with `fleet instance disk move`"))
-    guests = sum(losses.guests_by_node.values())
-    summary = f"running guests with only shared disks: {guests - len(losses.with_local_disk)} of {guests}"
+    if losses.with_devices:
+        detail = f"the data on the devices of these guests would stay behind: {listed(sorted(losses.with_devices))}"
+        problems.append(Problem(detail, "after a loss, `fleet node evacuate NODE` restarts them with other devices"))
+    guests = sum(losses.guests_by_node.values()) + losses.stopped_guests
+    summary = f"guests with only shared disks: {guests - len(losses.with_local_disk)} of {guests}"
     return Check(subject="storage", summary=summary, problems=problems)
 
 

@@ -13,6 +13,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import node_registry, surveys
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.updates import UpdateResult
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.guest_devices import GuestFirmware
@@ -24,6 +25,7 @@ from fleet.model.nodes.node import WITHOUT_DRIVER
 from fleet.model.rate_limits import LIMIT_FIELDS
 from fleet.model.request import parse_stored_request
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.time_zones import require_known_clock
@@ -120,6 +122,8 @@ def update_instance(
         warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
         ctx.fault("api_after_update_commit_before_wake")
+        if namespace is None and wanted.snapshot_policy is PolicyUse.OFF:
+            unsaved_guests.waive(db, [uuid])
         wake_worker(ctx, result.after)
     return Updated(result.after, result.changed, warnings)
 

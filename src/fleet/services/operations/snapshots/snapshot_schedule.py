@@ -11,6 +11,7 @@ from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.operations.operation import OperationView
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots.sharing import why_no_store
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.operations.snapshots import snapshot_policy
 from fleet.services.operations.snapshots.snapshot import queue_snapshot
@@ -24,6 +25,8 @@ def start_due(ctx: Context) -> None:
     snapshot_schedules.forget_ended(db)
     snapshot_schedules.follow_clock(db)
     due = snapshot_schedules.due(db, STARTED_MAX)
+    if due and why_no_store(db):
+        return
     outdated = snapshot_policy.follow(db, due)  # such as by the end of a window; if still due, they come again
     for uuid in due:
         if uuid in outdated:

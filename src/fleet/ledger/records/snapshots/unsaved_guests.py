@@ -1,0 +1,51 @@
+"""The guests without a backup, and the admin's word that a guest needs none.
+
+A tenant may take its guest out of the policy, but only the admin's `off` ends the condition. All keys of the namespace
+`system` are the admin's, so only a tenant's guest needs the column `is_backup_waived`.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.excerpt import Excerpt
+from fleet.ledger.db.statements import Sql, from_row
+from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
+from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, IS_UNDER_POLICY, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS
+from fleet.model.snapshots.snapshot_coverage import Cover
+from fleet.names import SYSTEM
+
+GRACE_SECONDS: Final = 86_400
+
+_IS_OFF = "JSON_EXTRACT(request, '$.snapshot_policy') IS NOT NULL"
+_IS_SCHEDULED = f"({IS_UNDER_POLICY} OR {COVER} = '{Cover.SCHEDULE}')"
+OLDEST = Sql(f"""
+    SELECT i.name, i.namespace, COUNT(*) OVER () AS total FROM instances i {JOIN_POLICY}
+    WHERE {HAS_DISKS} AND i.created_at < {{now}} - {GRACE_SECONDS * 1_000_000}
+        AND NOT {IS_EXTERNAL} AND {COVER} <> '{Cover.NO_DISK}'
+        AND NOT ({_IS_OFF} AND (i.is_backup_waived OR i.namespace = '{SYSTEM}'))
+        AND (:with_scheduled OR NOT {_IS_SCHEDULED})
+        AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD})
+    ORDER BY i.created_at, i.uuid LIMIT :limit
+""")
+WAIVE = Sql(f"UPDATE instances SET is_backup_waived = 1 WHERE uuid IN :uuids AND {_IS_OFF}")
+END_WAIVER = Sql("UPDATE instances SET is_backup_waived = 0 WHERE uuid = :uuid")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnsavedGuest:
+    name: str
+    namespace: str
+
+
+def oldest(db: Database, limit: int, *, with_scheduled: bool = True) -> Excerpt[UnsavedGuest]:
+    """Return the guests that are older than a day, have no good snapshot, and were not taken out by the admin."""
+    return Excerpt.of(OLDEST.all(db, limit=limit, with_scheduled=with_scheduled), partial(from_row, UnsavedGuest))
+
+
+def waive(db: Database, uuids: Collection[str]) -> None:
+    """It holds until the guest's `snapshot_policy` is turned on."""
+    db.unit(lambda conn: WAIVE.run(conn, uuids=uuids))
