@@ -13,7 +13,6 @@ from pathlib import Path
 
 from fleet.loadtest.openb import read_nodes
 from fleet.model.capacity.resources import Amounts, Limits
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.hardware.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInstance
 from fleet.model.nodes.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
@@ -23,6 +22,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stages import gpu
 from tests.benchmarks.node_sample import METRICS
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 
 NOW_US = 1_800_000_000_000_000
 DECISIONS = 200
@@ -135,7 +135,7 @@ def _ranked(request: PlacementRequest, view: ClusterView, seed: int) -> None:
 
 def decisions_ms(count: int) -> dict[str, float]:
     """Time decisions on `count` nodes, each on a view that has just changed."""
-    view = ClusterView.from_records(records(count), ClusterConfig(), NOW_US, neighbours(count))
+    view = ClusterView.from_records(records(count), EXAMPLE_CONFIG, NOW_US, neighbours(count))
     times = DECISIONS if count < 100_000 else DECISIONS // 2
     plain = timed(asked(view, parse_placement_request(SIZE), times))
     request = parse_placement_request({**SIZE, **CONSTRAINTS})
@@ -165,7 +165,7 @@ def gpu_stage_ms() -> float:
     path = trace_file()
     cards = [(node.gpus, node.gpu_model) for node in read_nodes(path)] if path.is_file() else list(MADE_UP)
     nodes = [replace(node, gpu=inventory(number, *cards[number])) for number, node in enumerate(records(len(cards)))]
-    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, EXAMPLE_CONFIG, NOW_US)
     requests = [parse_placement_request({**SIZE, **form}) for form in GPU_ASKS]
     return max(timed(_judged(view, request, nodes)).p50 for request in requests)
 

@@ -9,7 +9,6 @@ from itertools import cycle
 from statistics import median
 
 from fleet.model.capacity.supply import Supply
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from tests.benchmarks.decision_times import (
@@ -25,6 +24,7 @@ from tests.benchmarks.decision_times import (
 )
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, costs_and_ratio, in_rotation, results_in_turns
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 from tests.support.programs.releases import TODAY, Release
 
 COUNTS = (100, 1000, 10_000, 100_000)
@@ -65,7 +65,7 @@ def _growth(normal: dict[int, float]) -> Figure:
 def with_custom_resources(rounds: int, count: int = 10_000) -> list[Figure]:
     """A decision with three custom resources beside one without, in turns on a fleet where every node has them."""
     nodes = [replace(node, supplies=_supplies(number)) for number, node in enumerate(records(count))]
-    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, EXAMPLE_CONFIG, NOW_US)
     requests = {
         "no custom resource": parse_placement_request(SIZE),
         "three custom resources": parse_placement_request({**SIZE, "custom_resources": dict.fromkeys(COUNTED, 1)}),

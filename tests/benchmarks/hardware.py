@@ -8,7 +8,6 @@ from statistics import median
 
 from fleet.model.capacity.stock import Stock
 from fleet.model.capacity.supply import Supply
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.placement.cluster_view import ClusterView
@@ -19,6 +18,7 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import in_rotation
 from tests.benchmarks.stage import stage
 from tests.servers import MariaDBServer
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 from tests.support.placement.cell_offers import DEVICE, cell, supplies_of
 
 CELLS = tuple(cell(number, 12, pages_mb={2: 16_384, 1024: 16_384}, groups=[1] * 4) for number in range(4))
@@ -43,7 +43,7 @@ def plain_creates(server: MariaDBServer, pace: Pace, nodes: int = 1000) -> list[
 def dedicated_decisions(rounds: int, count: int = 10_000) -> list[Figure]:
     states = _with_more_and_more_guests()
     nodes = [replace(node, supplies=supplies) for node, supplies in zip(records(count), cycle(states))]
-    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, EXAMPLE_CONFIG, NOW_US)
     changes = zip(cycle(nodes), cycle(reversed(states)))
     requests = {
         "plain": parse_placement_request(SIZE),

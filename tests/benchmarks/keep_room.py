@@ -6,7 +6,6 @@ import time
 from dataclasses import replace
 from itertools import cycle
 
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.nodes.node import NodeRecord
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
@@ -16,6 +15,7 @@ from fleet.placement.pipeline import decide_on
 from fleet.placement.recent_requests import PER_NAMESPACE_MAX, RecentRequest, RecentRequests
 from tests.benchmarks.decision_times import MADE_UP, NOW_US, SIZE, inventory, records
 from tests.benchmarks.figures import Figure
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 
 NODES = 10_000
 ROUNDS = 60
@@ -35,7 +35,7 @@ def beside_best_fit() -> list[Figure]:
 
 
 def _figure(case: str, nodes: list[NodeRecord], body: dict[str, int]) -> Figure:
-    frame = ClusterView.from_records(nodes, ClusterConfig(), NOW_US).frame
+    frame = ClusterView.from_records(nodes, EXAMPLE_CONFIG, NOW_US).frame
     mix = _mix(frame)
     times_ms: dict[str, list[float]] = {"keep-room": [], "best-fit": []}
     for seed in range(ROUNDS):

@@ -89,6 +89,7 @@ def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]
         migrate(database)
         # The thousands of nodes have no daemons, so one sample must last a whole measurement.
         cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
+        cluster_config.store(database, "RAM_OVERCOMMIT_RATIO", "3.0")  # the workloads are sized for it
         try:
             yield Stage(server, url, Path(folder), database, profile)
         finally:

@@ -543,6 +543,8 @@ def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
                 pools = [(row["node_id"], row["total"], row["used"]) for row in before.pop("node_gpu_pools")]
                 supplies = rows(db, "SELECT node_id, total, used FROM node_resources WHERE name LIKE 'gpus%'")
                 assert sorted(tuple(row.values()) for row in supplies) == sorted(pools)
+                settings = {row["name"]: row for row in rows(db, "SELECT * FROM config")}  # with earlier defaults
+                assert all(settings[row["name"]] == row for row in before.pop("config"))
             for table, old in before.items():
                 assert not list(differences(old, rows(db, f"SELECT * FROM {table}"), table))
             with db.engine.begin() as conn:

@@ -85,7 +85,7 @@ def site(wheel, host_packages):
             sf_api_workers=1,
             sf_user_id=64900,
             # The hosts report the load of the machine that runs the tests.
-            sf_cluster_config={"SHOW_NODES_TO_TENANTS": False, "SCHEDULER_TARGET_LOAD": 0},
+            sf_cluster_config={"SHOW_NODES_TO_TENANTS": True, "SCHEDULER_TARGET_LOAD": 0},
         )
         (site.inventory / "host_vars").mkdir(exist_ok=True)
         (site.inventory / "host_vars/h2.json").write_text(json.dumps(H2))
@@ -119,7 +119,7 @@ def test_inventory_values_reach_fleet(site):
     assert json.loads(site.hosts["h2"].path("/etc/sf/gpus.json").read_text()) == GPUS
     assert {host.run("id -u sf; id -g sf") for host in site.hosts.values()} == {"64900\n64900"}
     assert show(site, "node", "h2")["labels"]["rack"] == "b"
-    assert "false" in fleet(site, "ctl get-config SHOW_NODES_TO_TENANTS").lower()
+    assert json.loads(fleet(site, "--json ctl get-config SHOW_NODES_TO_TENANTS"))["value"] == "true"
 
 
 def test_libvirtd_starts_all_its_threads(site):

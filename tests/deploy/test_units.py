@@ -95,6 +95,22 @@ def test_unit_restarts_forever_with_delay(daemon: str) -> None:
     assert int(found["Service", "RestartSec"]) + int(found["Service", "TimeoutStartSec"]) <= 60
 
 
+@pytest.mark.parametrize("daemon", DAEMONS)
+def test_kernel_kills_guests_first_and_a_killed_program_does_not_stop_its_daemon(daemon: str) -> None:
+    found = settings(UNITS / f"{daemon}.service")
+
+    assert ("Service", "OOMScoreAdjust", "-900") in found
+    assert ("Service", "OOMPolicy", "continue") in found
+
+
+def test_each_unit_of_the_roles_that_always_runs_outlasts_the_guests() -> None:
+    units = [unit.read_text() for unit in REPOSITORY.glob("deploy/ansible/roles/*/*/*.service*")]
+    lasting = [unit for unit in units if "\nRestart=always\n" in unit]
+
+    assert lasting
+    assert [unit for unit in lasting if "\nOOMScoreAdjust=-900\n" not in unit] == []
+
+
 def test_api_may_keep_the_connections_of_ten_thousand_nodes() -> None:
     found = {key: value for _, key, value in settings(UNITS / "sf-api.service")}
 

@@ -146,7 +146,7 @@ def test_crashed_guest_starts_again(lab, web, crash):
 
 @pytest.mark.parametrize("for_memory", [True, False])
 def test_only_an_oom_kill_is_reported_as_one(lab, for_memory):
-    with created(lab, "victim", "--node h1") as victim:
+    with created(lab, "victim", "--node h1 --restart no") as victim:
         victim.wait_for_boot()
         pid = victim.qemu_pid(lab.h1)
 

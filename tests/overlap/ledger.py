@@ -15,9 +15,15 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.quotas import quota_limits
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.config.cluster_config import DOCUMENT_DEFAULTS
 
 TENANTS = ("one", "two")
-SETTINGS = {"CPU_OVERCOMMIT_RATIO": "1", "RAM_OVERCOMMIT_RATIO": "1", "REBALANCE_REST_SECONDS": "0"}
+SETTINGS = {
+    **DOCUMENT_DEFAULTS,
+    "CPU_OVERCOMMIT_RATIO": "1",
+    "RAM_OVERCOMMIT_RATIO": "1",
+    "REBALANCE_REST_SECONDS": "0",
+}
 # No invariant reads these tables, so a step that writes only them needs no check.
 UNCHECKED = {"operations", "events", "decisions", "decision_bases", "leases", "tasks", "task_moves", "node_metrics"}
 

@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.capacity.capacity import charged, node_limits
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.hardware.gpu_inventory import choose
 from fleet.model.nodes.figures import measured_of
 from fleet.model.request import PlacementRequest
@@ -19,6 +18,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
 from tests.property.fleets import CREATE, GPU_ASKS, LAWS, METRICS, PLAIN, SEEDS, documents, requests
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 
 METRICS_NEEDED = (
     "is_hypervisor",
@@ -142,7 +142,7 @@ FOREIGN = {
 @given(metrics=st.fixed_dictionaries({**METRICS, **FOREIGN}))
 def test_publish_and_view_compute_same_limits(metrics: dict[str, Any]) -> None:
     present = {name: value for name, value in metrics.items() if value is not None}
-    config = ClusterConfig()
+    config = EXAMPLE_CONFIG
 
     frame = ClusterView.from_json({"nodes": [{"name": "n1", "metrics": present}]}).frame
     published = node_limits(measured_of(present, config), config.ratios, None).limits

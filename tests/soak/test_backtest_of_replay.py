@@ -58,7 +58,9 @@ def test_unchanged_settings_refuse_the_real_share(
             command = [sys.executable, "-m", "fleet.cli.app", *words, *access]
             return json.loads(subprocess.check_output(command, timeout=SECONDS_MAX))
 
-        real = fleet("replay", *write_trace(tmp_path, gpus=gpus), *flags, "--out", str(tmp_path / "out"))
+        real = fleet(
+            "replay", *write_trace(tmp_path, gpus=gpus), *flags, "--ram-ratio", "3", "--out", str(tmp_path / "out")
+        )
         report = fleet("simulate", "--history", "1d")
 
     real_percent = 100 * real["refused"] / TASKS

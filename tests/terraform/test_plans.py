@@ -49,9 +49,18 @@ def test_state_from_before_an_argument_existed_plans_no_change(kind, name) -> No
     assert resource.plan_update(upgraded, given).changed == []
 
 
-def test_create_names_its_restart_policy_so_that_the_clusters_default_does_not_apply():
-    assert request_body(INSTANCE.plan_create(config()).state)["restart"] == "no"
+def test_create_leaves_the_restart_policy_to_the_cluster_unless_it_names_one():
+    assert "restart" not in request_body(INSTANCE.plan_create(config()).state)
+    assert request_body(INSTANCE.plan_create(config(restart="no")).state)["restart"] == "no"
     assert request_body(INSTANCE.plan_create(config(restart="on-failure")).state)["restart"] == "on-failure"
+
+
+@pytest.mark.parametrize(("policy", "other"), [("no", "on-failure"), ("on-failure", "no")])
+def test_existing_instance_keeps_its_restart_policy_until_another_is_named(policy, other):
+    prior = INSTANCE.upgrade(None, 0, stored(restart=policy))
+
+    assert INSTANCE.plan_update(prior, config()).changed == []
+    assert update_body(prior, INSTANCE.plan_update(prior, config(restart=other)).state) == {"restart": other}
 
 
 def test_record_of_an_earlier_state_gets_the_fields_of_the_schema() -> None:

@@ -92,7 +92,7 @@ class SimulationInputs:
                 raise Misused(f"--set {pair!r}: write KEY=VALUE")
             settings[key.strip().upper()] = value.strip()
         try:
-            self.config = ClusterConfig.from_mapping(settings)
+            self.config = ClusterConfig.from_document(settings)
         except ConfigError as error:
             raise Misused(f"--set: {error}") from None
         self.nodes = self._read_nodes([name for name in FALLBACK_NAMES if name in settings])
@@ -144,7 +144,7 @@ class SimulationInputs:
 
     def summary(self) -> dict[str, Any]:
         options = self._options
-        defaults = ClusterConfig().to_mapping()
+        defaults = ClusterConfig.from_document({}).to_mapping()
         load: dict[str, Any]
         if options.fill:
             load = {"kind": "fill", "percent": options.fill, "of": options.fill_of, "rate": self._rate}

@@ -95,7 +95,7 @@ class Scenario:
 
     nodes: Sequence[NodeSpec]
     arrivals: Sequence[Arrival]
-    config: ClusterConfig = field(default_factory=ClusterConfig)
+    config: ClusterConfig = field(default_factory=lambda: ClusterConfig.from_document({}))
     seed: int = 0
     concurrency: int = 16
     workers: int = 2  # API processes, each with its own cluster view

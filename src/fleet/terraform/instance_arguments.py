@@ -136,7 +136,7 @@ _LISTED: Final = (
     Argument("node_labels", TEXT_MAP, Change.IN_PLACE, "The labels that its node must have", {}, without_nulls),
     Argument("pin", TEXT, Change.IN_PLACE, "The node that it must run on; a change migrates it", ""),
     Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
-    Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
+    Argument("restart", TEXT, Change.IN_PLACE, "After a crash: `on-failure` or `no`; default: the cluster's", Unknown),
     Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
     Argument("snapshot_policy", TEXT, Change.IN_PLACE, "`off`: no snapshot policy covers it", "on"),
     Argument("disk_iops", NUMBER, Change.IN_PLACE, "A limit for all disks together; default: the ceiling", Unknown),
@@ -210,7 +210,6 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
         for argument in ARGUMENTS
         if argument.name in REQUESTED and values.get(argument.name, argument.default) != argument.default
     }
-    given.setdefault("restart", "no")  # the plan has promised this, whatever the cluster's DEFAULT_RESTART is
     if requested := virtual_hardware.requested(values):
         given["virtual_hardware"] = requested
     return _with_placement(given)

@@ -38,6 +38,7 @@ from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
 from fleet.model.nodes.sample import GOOD_PROBES_TO_RECOVER
 from fleet.queue.connection import connect, ping
+from fleet.services.audit import memory_ratio
 from fleet.services.notifications import sending
 from fleet.trial import simulated_provider
 from fleet.trial.embedded_ceph.cluster import POOL, EmbeddedCeph, holds_cluster
@@ -249,6 +250,7 @@ class LocalControlPlane:
         with closing(Database(shared["DATABASE_URL"])) as database:
             is_new = current(database) is None
             migrate(database)
+            memory_ratio.settle(database)
             if is_new:
                 cluster_config.store(database, "INCREMENTAL_SNAPSHOTS", "true")
         self.processes.start("sf-api", [*(self.api_command or [command_path("sf-api")]), "--config", str(config)])

@@ -84,7 +84,7 @@ def cards_and_charges(database_url: str) -> tuple[list[str], Counter[str], dict[
 def replay(*words: str, out: Path, database_url: str, seconds: int = SECONDS_MAX) -> tuple[int, dict[str, Any]]:
     chosen = ["--database-url", database_url] if database_url else []
     done = subprocess.run(
-        [*REPLAY, *words, *chosen, "--json", "--out", str(out)],
+        [*REPLAY, "--ram-ratio", "3", *words, *chosen, "--json", "--out", str(out)],
         capture_output=True,
         text=True,
         timeout=seconds,

@@ -23,6 +23,7 @@ from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, Ha
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import PlacementRequest
 from tests.support.ledger import claim_setup, fleet_setup, gpu_setup
+from tests.support.ledger.example_settings import state_example_settings
 from tests.support.ledger.fleet_setup import NAMESPACE, admit, admitted
 from tests.support.scale.sizes import sized
 
@@ -31,7 +32,13 @@ NIC_1 = DeviceGroup("nic", (PciDevice("0000:83:00.1", "8086:154c"),))
 CELL_0 = CellOffer(number=0, memory_mb=4500, cores=((9, 25), (10, 26)), pools=(PagePool(2, 500),), groups=(NIC_0,))
 CELL_1 = replace(CELL_0, number=1, cores=((12, 28), (13, 29), (14, 30)), groups=(NIC_1,))
 CELL_LIMIT = 4500 - 1000 // 2  # each cell keeps half of the reservation
-EMPTY_LIMIT = (10_000 - 2000) * 3 - 1000  # under the default ratio
+EMPTY_LIMIT = (10_000 - 2000) * 3 - 1000
+
+
+@pytest.fixture(autouse=True)
+def overcommitted(db):
+    """Locked memory lowers a limit only under a ratio above 1."""
+    state_example_settings(db)
 
 
 def publish(db, name="n1", cells=(CELL_0, CELL_1), gpus=None, **figures):

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fleet.ledger.nodes.node_figures import Counters, SampledNode
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.nodes.node import NodeState, Scheduling
 from fleet.services.monitoring.views import node_resources
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 
 METRICS: dict[str, Any] = {
     "is_hypervisor": True,
@@ -51,7 +51,7 @@ NODE = SampledNode(
     metrics=METRICS,
     counters=ROW,
 )
-CONFIG = ClusterConfig()
+CONFIG = EXAMPLE_CONFIG
 
 
 def test_node_is_charged_max_of_measured_and_committed() -> None:

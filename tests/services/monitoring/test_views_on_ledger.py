@@ -22,9 +22,10 @@ from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.support.api.views import resources
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 from tests.support.ledger.fleet_setup import admitted, ask, execute
 
-CONFIG = ClusterConfig()
+CONFIG = EXAMPLE_CONFIG
 NODE: dict[str, Any] = {
     "cpus": 14,
     "memory_mb": 65536,

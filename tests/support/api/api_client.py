@@ -17,6 +17,7 @@ from fleet.services.access.failed_logins import FailedLogins
 from fleet.services.base.context import Context
 from tests.support.api.served import SECRET, As
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.example_settings import state_example_settings
 
 ADMIN = Caller(namespace="system", key="test")
 TOKEN = "needs-no-login"
@@ -34,6 +35,7 @@ def client_for(context: Context, caller: Callable[[], Caller] = lambda: ADMIN) -
 def admin_on_sqlite(folder: Path) -> Iterator[As]:
     with closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
         migrate_quickly(db)
+        state_example_settings(db)
         namespaces.ensure(db, "system")
         settings = load_settings(
             None,

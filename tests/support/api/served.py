@@ -24,6 +24,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
 from tests.servers import RedisServer, free_port, fresh_database, wait_until
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.example_settings import state_example_settings
 from tests.support.programs.forked_daemons import ForkedDaemon
 
 SECRET = "a-secret-that-only-tests-know-0123456789"
@@ -77,6 +78,7 @@ class Served:
     def __enter__(self) -> Self:
         database = Database(self.database_url)
         migrate_quickly(database)
+        state_example_settings(database)
         # On a busy machine, a module's nodes must stay fresh until its last test.
         cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         database.close()

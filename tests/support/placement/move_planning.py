@@ -20,6 +20,7 @@ from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, Resident
 from fleet.placement.pipeline import decide_on
 from fleet.placement.rules import Constraints, RuleScope
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 
 
 def request_for(cpus: int, memory_mb: int, **more: Any) -> PlacementRequest:
@@ -55,7 +56,7 @@ def random_disks(draw: random.Random) -> list[dict[str, Any]]:
 class World:
     nodes: list[tuple[NodeRecord, Limits]] = field(default_factory=list)
     residents: dict[str, Resident] = field(default_factory=dict)
-    config: ClusterConfig = field(default_factory=ClusterConfig)
+    config: ClusterConfig = EXAMPLE_CONFIG
 
     def add_node(self, cpus: int, memory_mb: int, disk_gb: int = 10_000, **attributes: Any) -> str:
         name = f"n{len(self.nodes)}"

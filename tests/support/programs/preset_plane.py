@@ -15,6 +15,7 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.example_settings import state_example_settings
 from tests.support.programs.forking_plane import ForkingPlane
 from tests.support.scale.sizes import SOAK
 
@@ -32,6 +33,7 @@ def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> Lo
     (state / "lock").touch()  # without it, the control plane takes the ledger for another program's file
     with closing(Database(plane.database_url or f"sqlite:///{state / 'fleet.db'}")) as db:
         migrate_quickly(db)
+        state_example_settings(db)
         for key, value in settings.items():
             cluster_config.store(db, key, value)
     return plane

@@ -39,6 +39,7 @@ from fleet.services.base.wake import Swept, sweep_once
 from fleet.services.operations.creation.create import Created, create_instance
 from tests.servers import wait_until
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.example_settings import state_example_settings
 from tests.support.programs.forked_daemons import ForkedDaemon
 from tests.support.rigs.attempts import AsNode, worker_of
 
@@ -111,6 +112,7 @@ class Rig:
         self.drivers: Callable[[str], Hypervisor] = simulated_drivers(settings, self.described)
         if not empty:
             migrate_quickly(self.db)
+            state_example_settings(self.db)
             namespaces.ensure(self.db, "system")
             for node in self.described:
                 node_registry.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))

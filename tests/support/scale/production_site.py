@@ -252,4 +252,5 @@ def production_site(
         )
         stack.callback(site.processes.stop)
         site.ctl("migrate-db")
+        site.ctl("set-config", "RAM_OVERCOMMIT_RATIO", "3.0")  # the same room in each release
         yield site

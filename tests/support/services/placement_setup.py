@@ -25,6 +25,7 @@ from fleet.services.operations.creation.create import Created, create_instance, 
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import Chosen
 from tests.support.ledger import fleet_setup
+from tests.support.ledger.example_settings import state_example_settings
 
 PLAIN: Final = {"CPU_OVERCOMMIT_RATIO": "1.0", "RAM_OVERCOMMIT_RATIO": "1.0", "DISK_OVERCOMMIT_RATIO": "1.0"}
 ROOM: Final = {"cpus": 1000, "cpu_max_per_instance": 1000, "cpu_load_1": 0.0, "memory_mb": 2**20, "disk_gb": 1000}
@@ -37,13 +38,14 @@ PRESET = Insert("REPLACE INTO config (name, value, updated_at, updated_by) VALUE
 
 
 def context(db: Database, **config: str) -> Context:
-    """A process on this ledger whose ratios are 1 unless `config` says otherwise."""
+    """A process on this ledger with ratios of 1 and the examples' other settings, unless `config` says otherwise."""
     values = {**PLAIN, **{name.upper(): value for name, value in config.items()}}
     if ANY_NODE.first(db):
         for key, value in values.items():
             cluster_config.store(db, key, value)
     else:
         db.unit(lambda conn: _preset(conn, values))
+    state_example_settings(db)
     namespaces.ensure(db, fleet_setup.NAMESPACE)
     return process(db)
 

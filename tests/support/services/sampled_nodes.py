@@ -1,16 +1,16 @@
 """Nodes that exist only as their samples."""
 
 from fleet.ledger.nodes import node_registry, samples
-from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.nodes.sample import SampleIn
 from tests.support.ledger import fleet_setup
+from tests.support.ledger.example_settings import EXAMPLE_CONFIG
 from tests.support.rigs.rig import METRICS
 
 
 def sample(db, name, **metrics):
     if node_registry.get(db, name) is None:
         fleet_setup.register(db, name)
-    samples.publish(db, [SampleIn(node_name=name, metrics={**METRICS, **metrics}, healthy=True)], ClusterConfig())
+    samples.publish(db, [SampleIn(node_name=name, metrics={**METRICS, **metrics}, healthy=True)], EXAMPLE_CONFIG)
 
 
 def put_into_maintenance(db, name):

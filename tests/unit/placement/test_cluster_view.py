@@ -157,7 +157,7 @@ def test_new_node_and_changed_declaration_change_layout() -> None:
     added = view.layout_version
     view.update_records([a_record("n3", 13, labels={"rack": "b"})])
     declared = view.layout_version
-    view.configure(ClusterConfig(ram_overcommit_ratio=Decimal(1)))
+    view.configure(ClusterConfig(ram_overcommit_ratio=Decimal(3)))
 
     assert before < added < declared < view.layout_version
     assert view.frame.nodes.attributes[2].labels == {"rack": "b"}

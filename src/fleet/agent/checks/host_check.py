@@ -144,11 +144,7 @@ def check_ksm(is_active: Callable[[str], bool], sysfs: Path = Path("/sys")) -> F
             return Finding("ksm", Verdict.OK, f"KSM is set up: {unit} merges pages when memory runs short; {now}")
     if is_merging:
         return Finding("ksm", Verdict.OK, "KSM is set up: it is merging now")
-    remedy = (
-        "if RAM_OVERCOMMIT_RATIO is above 1, lower it, or set sf_ksm if the guests may learn about each other; "
-        "if that is set, see `systemctl status sf-ksm`"
-    )
-    return Finding("ksm", Verdict.WARNING, "KSM is not set up, so identical pages of guests are not merged", remedy)
+    return Finding("ksm", Verdict.OK, "KSM is off, so identical pages of guests are not merged")
 
 
 def is_unit_active(unit: str) -> bool:

@@ -45,6 +45,7 @@ class ConditionKind(StrEnum):
     SNAPSHOT_STORE_FILLING = "snapshot_store_filling"
     NODE_IN_ERROR = "node_in_error"
     NODE_IN_QUESTION = "node_in_question"
+    MEMORY_OVERPROMISED = "memory_overpromised"
     NODE_UNDER_PRESSURE = "node_under_pressure"
     NETWORK_BROKEN = "network_broken"
     NODE_FAILED_TWICE = "node_failed_twice"
@@ -163,6 +164,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "node",
         "After a database restore, guests cannot start, because this node may have other copies of them.",
         "FleetNodesInQuestion",
+    ),
+    ConditionKind.MEMORY_OVERPROMISED: Traits(
+        "node", "A node's instances have more memory than its physical memory, its swap and KSM's savings together."
     ),
     ConditionKind.NODE_UNDER_PRESSURE: Traits("node", "A node is short of CPU or memory.", "FleetNodeUnderPressure"),
     ConditionKind.NETWORK_BROKEN: Traits(

@@ -34,6 +34,13 @@ ALIASES = {
     "CLEANER_DELAY": "CLEANER_DELAY_SECONDS",  # Shaken Fist's name
     "SLEEPY_VM_OVERCOMMIT_FACTOR": "SLEEPY_OVERCOMMIT_FACTOR",  # Atlas's name
 }
+# What a document, a stored decision or a simulation means if it names no value. A cluster's defaults differ.
+DOCUMENT_DEFAULTS = {
+    "RAM_OVERCOMMIT_RATIO": "3.0",
+    "ENFORCE_NEIGHBOUR_RULES": "false",
+    "DEFAULT_RESTART": "no",
+    "SHOW_NODES_TO_TENANTS": "true",
+}
 STRATEGY_PATTERN = r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 STRATEGY_SYNTAX = "1 to 63 lower-case letters, digits, '_' and '-', with a letter or digit at both ends"
 
@@ -54,7 +61,7 @@ class ClusterConfig(ReservationKeys):
     """The inherited reservations are not cluster-wide keys: they are fallbacks for samples that lack their own."""
 
     cpu_overcommit_ratio: Decimal | None = key("3.0", or_unlimited(_RATIO), "vCPUs admitted per schedulable thread")
-    ram_overcommit_ratio: Decimal = key("3.0", _RATIO, "instance memory admitted for each unit of physical memory")
+    ram_overcommit_ratio: Decimal = key("1.0", _RATIO, "instance memory admitted for each unit of physical memory")
     disk_overcommit_ratio: Decimal = key("1.0", _RATIO, "instance disk admitted for each unit of usable disk")
     scheduler_target_load: Decimal = key(
         "0.75",
@@ -73,7 +80,7 @@ class ClusterConfig(ReservationKeys):
     affinity_matching: str = key(
         "enforced", one_of("enforced", "preferred"), "whether placement rules exclude nodes or only order them"
     )
-    enforce_neighbour_rules: bool = key("false", FLAG, "creates and forks may not break the rules of other instances")
+    enforce_neighbour_rules: bool = key("true", FLAG, "creates and forks may not break the rules of other instances")
     claim_enforcement: str = key("advisory", one_of("advisory", "hard"), "whether a namespace may exceed its claim")
     survive: str = key("none", one_of("none", "node"), "With `node`, fleet keeps room for the loss of any one node")
     admit_unsized_nodes: bool = key("false", FLAG, "admit without a capacity check on nodes that have no limits yet")
@@ -159,12 +166,12 @@ class ClusterConfig(ReservationKeys):
     )
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
-    default_restart: str = key("no", _RESTART, "the restart policy of creates that name none")
+    default_restart: str = key("on-failure", _RESTART, "the restart policy of creates that name none")
     new_disks_pool: str = key(DEFAULT_POOL, _POOL, "the storage pool of new disks that name none")
     pools_closed_to_tenants: tuple[str, ...] = key(
         "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
     )
-    show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
+    show_nodes_to_tenants: bool = key("false", FLAG, "show tenants the names and figures of nodes in explanations")
     strict_names: bool = key(
         "false", FLAG, "a name that the admin gives without NAMESPACE/ never matches a tenant's instance or snapshot"
     )
@@ -225,6 +232,11 @@ class ClusterConfig(ReservationKeys):
         pace = PACES[parsed.get("recovery_pace", "normal")]
         parsed.setdefault("fence_after_seconds", pace.fence_after_seconds)
         return cls(**parsed, is_max_age_set="node_metrics_max_age_seconds" in parsed)
+
+    @classmethod
+    def from_document(cls, values: Mapping[str, object], *, ignore_unknown: bool = False) -> Self:
+        """Like `from_mapping`, for the settings of something other than a live cluster."""
+        return cls.from_mapping({**DOCUMENT_DEFAULTS, **values}, ignore_unknown=ignore_unknown)
 
     def to_mapping(self) -> dict[str, str]:
         return {name: format_value(getattr(self, name.lower())) for name in VIEW_KEYS}

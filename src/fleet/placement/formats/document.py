@@ -304,7 +304,7 @@ def _validated(value: object) -> tuple[_ViewJson, ClusterConfig]:
     problems = []
     settings = value.get("config")
     try:
-        config = ClusterConfig.from_mapping(settings if isinstance(settings, dict) else {})
+        config = ClusterConfig.from_document(settings if isinstance(settings, dict) else {})
     except ConfigError as error:
         problems += [(f"config.{one.key}", one.reason) for one in error.problems]
     try:

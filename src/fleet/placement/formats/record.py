@@ -307,7 +307,7 @@ class DecodedBase:
 def decode_base(base: bytes) -> DecodedBase:
     source = RecordReader(BASE, base)
     header = source.header
-    config = ClusterConfig.from_mapping(header["config"], ignore_unknown=True)
+    config = ClusterConfig.from_document(header["config"], ignore_unknown=True)
     config = document.with_networks(config, map(ClusterNetwork.model_validate, header.get("networks", [])))
     node_ids = source.column(header["node_ids"]).tolist()
     ledger = _matrix(source, header["ledger"], LEDGER)

@@ -12,6 +12,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
+from fleet.services.audit import memory_ratio
 
 _TIME_IN_NAME: Final = "%Y%m%dT%H%M%SZ"
 
@@ -71,6 +72,7 @@ def load(db: Database, path: Path, admin_key_file: Path) -> archive.Manifest:
             dump.load(db, stream)
     db.close()  # on Galera, the dump has replaced the record of the writer
     migrate.migrate(db)
+    memory_ratio.settle(db)
     address_list.complete(db)  # before an API hands out an address that an old guest relies on
     return manifest
 

@@ -22,7 +22,7 @@ from fleet.ledger.upgrades import activity, changes, record
 from fleet.ledger.upgrades.record import Upgrade, UpgradeState
 from fleet.model.errors import Conflict
 from fleet.release import RELEASE
-from fleet.services.audit import upgrade_archives
+from fleet.services.audit import memory_ratio, upgrade_archives
 from fleet.services.audit.upgrade_archives import ControlHost
 
 
@@ -115,6 +115,7 @@ def run_migration(db: Database, upgrade: Upgrade | None) -> Migration:
     migrate.migrate(db)
     if not looked_loaded:
         loading.vouch(db)
+    memory_ratio.settle(db)
     if upgrade is None or upgrade.state is not UpgradeState.MIGRATING:
         return Migration(upgrade, address_list.complete(db))
     has_unlisted_writes = activity.read(db) != upgrade.activity_at_backup

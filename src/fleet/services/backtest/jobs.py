@@ -12,6 +12,7 @@ import threading
 from contextlib import suppress
 from typing import Any, Final
 
+from fleet import oom_score
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
@@ -68,6 +69,7 @@ def cancel(db: Database, caller: Caller, backtest_id: str) -> Backtest:
 def _run(ctx: Context, backtest_id: str) -> None:
     try:
         with subprocess.Popen(COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            oom_score.unprotect(process.pid)
             try:
                 with suppress(PermissionError):  # the API's own priority is lower still, or its unit forbids the call
                     os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)

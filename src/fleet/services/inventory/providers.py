@@ -10,6 +10,7 @@ from importlib.metadata import entry_points
 from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
+from fleet import oom_score
 from fleet.model.input_errors import shown
 from fleet.model.request import is_name
 
@@ -47,6 +48,7 @@ def _run(arguments: list[str], text: str) -> str:
         TemporaryFile() as err,
         subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=out, stderr=err, start_new_session=True) as process,
     ):
+        oom_score.unprotect(process.pid)
         try:
             process.communicate(text.encode(), SECONDS_MAX)
         except subprocess.TimeoutExpired:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from fleet import oom_score
 from fleet.config.notify_file import NotifyFile
 from fleet.model.conditions.notification import Message, NotifyTarget
 from fleet.model.conditions.notify_lines import LineProblem
@@ -58,6 +59,7 @@ def _ask_child(request: Mapping[str, Any], seconds: float) -> Sequence[str | Non
     except OSError as error:
         raise ChildFailed(f"the process that sends could not start: {error.strerror}") from None
     with child:
+        oom_score.unprotect(child.pid)
         assert child.stdin is not None
         assert child.stdout is not None
         with suppress(BrokenPipeError):

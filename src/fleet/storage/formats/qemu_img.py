@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from fleet import oom_score
 from fleet.model.domains.driver_errors import HypervisorError, refused
 
 PROGRAM: Final = "qemu-img"
@@ -38,6 +39,7 @@ def _run(arguments: Sequence[str], watch: Watch, failure: Callable[[str], Hyperv
     except OSError as error:
         raise refused(f"qemu-img cannot be started ({error.strerror}); install qemu-utils on the node") from error
     with process:
+        oom_score.unprotect(process.pid)
         try:
             problem = _follow(process, watch)
         finally:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from fleet import oom_score
 from fleet.storage.formats.qemu_img import POLL_SECONDS, Watch
 from fleet.time_limit import in_thread
 
@@ -191,6 +192,7 @@ def _run_watched(
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
     ) as process:
+        oom_score.unprotect(process.pid)
         try:
             while time.monotonic() < deadline:
                 try:
@@ -214,6 +216,7 @@ def _run_fed(
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, bufsize=0, env=environment) as process,
         selectors.DefaultSelector() as selector,
     ):
+        oom_score.unprotect(process.pid)
         assert process.stdin is not None
         pipe = process.stdin.fileno()
         try:

@@ -16,7 +16,7 @@ SMALL = {"namespace": NAMESPACE, "cpus": 1, "memory_mb": 64}
 def site(db, tmp_path):
     site = PooledFleet(db, tmp_path)
     with site.client:
-        site.call("PUT", SETTING, value="on-failure")
+        site.call("DELETE", SETTING)  # the default
         yield site
 
 

@@ -57,8 +57,8 @@ def test_missing_firmware_fails_only_arm64(monkeypatch):
         ("0", "sf-ksm.service", Verdict.OK, "sf-ksm.service merges pages when memory runs short; it is idle"),
         ("1", "ksmtuned.service", Verdict.OK, "ksmtuned.service merges pages when memory runs short; it is merging"),
         ("1", None, Verdict.OK, "is set up"),
-        ("0", None, Verdict.WARNING, "is not set up"),
-        ("2", None, Verdict.WARNING, "is not set up"),
+        ("0", None, Verdict.OK, "is off"),
+        ("2", None, Verdict.OK, "is off"),
         (None, "ksmtuned.service", Verdict.WARNING, "is not available"),
     ],
 )

@@ -27,6 +27,7 @@ from tests.support.api.api_client import ADMIN, client_for
 from tests.support.api.served import METRICS
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.guests.cdroms import boot_cdrom
+from tests.support.ledger.example_settings import state_example_settings
 from tests.support.ledger.fleet_setup import execute
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -88,6 +89,7 @@ def new_ledger(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ledger")
     with closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
         migrate_quickly(db)
+        state_example_settings(db)
         for name in ("system", "one", "two"):
             namespaces.ensure(db, name)
     return folder

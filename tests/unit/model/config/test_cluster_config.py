@@ -158,3 +158,21 @@ def test_values_are_formatted_as_they_are_typed() -> None:
 def test_sleepy_factor_has_an_alias() -> None:
     assert cluster_key("sleepy_vm_overcommit_factor").name == "SLEEPY_OVERCOMMIT_FACTOR"
     assert ClusterConfig.from_mapping({"SLEEPY_VM_OVERCOMMIT_FACTOR": "4"}).sleepy_overcommit_factor == 4
+
+
+@pytest.mark.parametrize(
+    ("name", "of_cluster", "of_document"),
+    [
+        ("RAM_OVERCOMMIT_RATIO", "1.0", "3.0"),
+        ("ENFORCE_NEIGHBOUR_RULES", "true", "false"),
+        ("DEFAULT_RESTART", "on-failure", "no"),
+        ("SHOW_NODES_TO_TENANTS", "false", "true"),
+    ],
+)
+def test_cluster_has_the_safe_default_and_a_document_that_of_the_specification(name, of_cluster, of_document):
+    exported = ClusterConfig().to_mapping()
+
+    assert exported[name] == of_cluster
+    assert ClusterConfig.from_document({}).to_mapping()[name] == of_document
+    assert ClusterConfig.from_document(exported) == ClusterConfig()
+    assert ClusterConfig.from_document({f"SHAKENFIST_{name}": of_cluster}).to_mapping()[name] == of_cluster

@@ -4,6 +4,3 @@
 # sf_database_url: mysql+pymysql://fleet:PASSWORD@db-1/fleet
 # sf_redis_url: redis://:PASSWORD@db-1:6379/0
 sf_node_networks: nat=libvirt:default
-# Merge identical pages of guests while memory is short. Turn it off if tenants do not trust each other: it lets one
-# guest learn about another's memory.
-sf_ksm: true

@@ -26,14 +26,16 @@
   changed_when: false
   failed_when: sf_stored.rc != 0 and not ansible_check_mode
   check_mode: false
-  when: sf_cluster_config | length > 0
+  when: sf_cluster_config | length > 0 or sf_has_ksm_everywhere
 
 - name: Change the cluster-wide settings
   ansible.builtin.command:
     argv: "{{ ['true'] if ansible_check_mode else sf_ctl + ['set-config'] + item }}"
     chdir: /
-  loop: "{{ sf_cluster_config | sf_changed_settings(sf_settings) }}"
+  loop: "{{ sf_wanted_settings | sf_changed_settings(sf_settings) }}"
   vars:
+    sf_wanted_settings: >-
+      {{ sf_cluster_config | sf_with_ksm_ratio(sf_settings) if sf_has_ksm_everywhere else sf_cluster_config }}
     sf_settings: "{{ (sf_stored.stdout | from_json)['items'] if sf_stored.rc | default(1) == 0 else [] }}"
   register: sf_set
   changed_when: sf_set.rc == 0

@@ -10,6 +10,9 @@ sf_as_ledger_user: >-
   {{ ['runuser', '-u', 'sf', '--', 'env', 'FLEET_DATABASE_URL=' ~ sf_database_url] if sf_has_sqlite else [] }}
 sf_ctl: "{{ sf_as_ledger_user + ['/opt/sf/venv/bin/fleet', '--json', 'ctl'] }}"
 sf_upgrade_backups: "{{ '/var/lib/sf' if sf_has_sqlite else sf_backup_path }}/upgrades"
+sf_has_ksm_everywhere: >-
+  {{ groups.hypervisors | default([]) | map('extract', hostvars) | map(attribute='sf_ksm', default=false) | map('bool')
+  | unique | list == [true] }}
 sf_refused_settings: "{{ sf_set.results | default([]) | selectattr('rc', 'defined') | selectattr('rc') }}"
 
 # For the rollback of an upgrade. Only the new release can read the record of the upgrade, and load its backup.

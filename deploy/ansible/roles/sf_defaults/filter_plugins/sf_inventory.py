@@ -260,6 +260,12 @@ def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[st
     return [pair for pair in wanted if pair not in present]
 
 
+def with_ksm_ratio(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> dict[str, object]:
+    """Add the memory ratio that assumes KSM, unless the inventory or the ledger has one."""
+    chosen = {cluster_key(name).name for name in settings} | {row["key"] for row in stored if row["is_set"]}
+    return dict(settings) if "RAM_OVERCOMMIT_RATIO" in chosen else {**settings, "RAM_OVERCOMMIT_RATIO": "3.0"}
+
+
 def label_options(labels: object, registered: Mapping[str, str]) -> list[str]:
     """Return the options of `fleet node update` for the inventory's labels that the registered node lacks."""
     wanted = MACHINE_KEYS["NODE_LABELS"].parse(plain(labels))
@@ -552,6 +558,7 @@ class FilterModule:
             server_faults,
             preflight_faults,
             changed_settings,
+            with_ksm_ratio,
             label_options,
             storages_by_pool,
             rbd_pools,

@@ -8,4 +8,5 @@ sf_guest_shutdown_seconds: 120
 # How long a restart of libvirtd waits for the host's migrations, before the run fails.
 sf_migration_wait_seconds: 3600
 # Merge identical pages of guests while memory is short (KSM). This lets one guest learn about another's memory.
+# On all hypervisors, it also gives RAM_OVERCOMMIT_RATIO the value 3.0, unless you have set that key.
 sf_ksm: false

@@ -2,6 +2,13 @@
 - name: Install MariaDB
   ansible.builtin.import_tasks: install.yml
 
+- name: Protect MariaDB from the kernel's OOM killer
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: oom_score
+  vars:
+    sf_protected_units: [mariadb]
+
 # The package of a new host may be of another series than its distribution suggested.
 - name: Check the members
   ansible.builtin.import_tasks: preflight.yml

@@ -56,6 +56,13 @@
     daemon_reload: true
   when: sf_redis_unit_settings is changed
 
+- name: Protect Redis from the kernel's OOM killer
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: oom_score
+  vars:
+    sf_protected_units: "{{ sf_redis_units }}"
+
 - name: Find Redis's primary
   ansible.builtin.shell: |
     if grep -qs '^sentinel monitor fleet ' /etc/redis/sentinel.conf; then

@@ -43,6 +43,7 @@ ON_NODES = Sql(
     )
 )
 ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
+ANY = Sql("SELECT EXISTS (SELECT 1 FROM rule_watches)")
 MAY_BE_WATCHED = Sql("SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests)")
 WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
 WATCHED_FROM = Sql("""
@@ -194,3 +195,8 @@ def _placed(rows: Iterable[Record]) -> list[PlacedInstance]:
         parsed = {"tags": json.loads(row["tags"] or "{}"), "rules": rules_of(row["rules"])}
         found[row["uuid"]] = PlacedInstance(**{**row, **parsed})
     return list(found.values())
+
+
+def has_any(db: Database) -> bool:
+    """Whether the constraint of any instance refers to the tags of others."""
+    return bool(ANY.scalar(db))
