@@ -13,7 +13,7 @@ from tests.ansible.controller import Controller
 from tests.support.api.scripted_api import dead_host
 from tests.support.api.served import METRICS
 from tests.support.api.tls_api import ServedWithTls
-from tests.support.ledger.fleet_setup import execute
+from tests.support.ledger.fleet_setup import execute, give_name
 
 pytestmark = pytest.mark.system
 
@@ -50,14 +50,17 @@ def uuids(api, admin):
             )
         return uuid
 
-    return {
+    made = {
         "web": create("web", "system", "host-a", FORWARDED, role="web", canary=""),
         "shop web": create("web", "shop", "host-b", BRIDGED, role="web", note=TEMPLATE),
         "first twin": create("twin", "shop", "host-a"),
-        "second twin": create("twin", "shop", "host-b"),
+        "second twin": create("second", "shop", "host-b"),
         "all": create("all", "shop", "host-a", BRIDGED),
         "localhost": create("localhost", "shop", "host-a", BRIDGED),
     }
+    with closing(Database(api.database_url)) as db:
+        give_name(db, made["second twin"], "twin")
+    return made
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from fleet.services.base.idempotency import new_secret
 from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
 from tests.support.api.scripted_api import dead_host
-from tests.support.programs.preset_plane import NO_CACHE, preset_plane
+from tests.support.programs.preset_plane import NO_CACHE, make_namesake, preset_plane
 
 pytestmark = pytest.mark.system
 
@@ -441,8 +441,9 @@ def dead_url():
         yield url
 
 
-def test_errors_show_the_message_of_fleet(controller, admin, dead_url):
-    twins = [admin.instances.create("twin", cpus=1, memory_mb=64, external=True).uuid for _ in range(2)]
+def test_errors_show_the_message_of_fleet(controller, plane, admin, dead_url):
+    twins = [admin.instances.create(name, cpus=1, memory_mb=64, external=True).uuid for name in ("twin", "other")]
+    make_namesake(plane, twins[1], "twin")
     large = partial(task, "instance", name="large", cpus=1, memory_mb=2**20)
     (controller.home / "wrong.yml").write_text("wrong: admin.not-the-secret")
     played = controller.play(

@@ -134,7 +134,7 @@ def _direct(node: LibvirtNode, count: int, how: str) -> list[float]:
 
 def _through_fleet(node: LibvirtNode, count: int) -> float:
     """Return the seconds from the first request until the last guest runs, and delete them."""
-    body = {"name": "bench", "image": IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
+    body = {"image": IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
     started = time.time()
     made = [node.caller.request("POST", "/instances", body) for _ in range(count)]
     # Poll rarely: responses cost CPU time that the guests need.

@@ -45,7 +45,7 @@ def measure(schedule: Schedule) -> list[Figure]:
             )
             for count in (1, further_guests):
                 for number in range(count):
-                    made = admin.request("POST", "/instances", {"name": "idle", **GUEST})
+                    made = admin.request("POST", "/instances", GUEST)
                     node.finish(made)
                     if number % 2 == 1:
                         node.finish(admin.request("POST", f"/instances/{made['uuid']}/stop", {"force": True}))

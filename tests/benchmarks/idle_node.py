@@ -29,7 +29,7 @@ from tests.support.scale.production_site import START_SECONDS_MAX, Node, Product
 GUESTS = 3
 DAEMONS = ("worker", "resources")
 CALLS_PER_MINUTE_MAX = 4
-BODY = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
+BODY = {"image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
 
 
 class SiteWithNode(NamedTuple):

@@ -88,7 +88,8 @@ def _node_of(release: Release, packages: Path) -> Iterator[LibvirtNode]:
     # Chains end at different lengths. With this API, each has the longest.
     api_command = release.python("-m", "tests.benchmarks.longest_chains_api")
     with site_with_node(release, packages, api_command) as (site, host, admin):
-        site.ctl("set-config", "INCREMENTAL_SNAPSHOTS", "true")
+        if release.name == PEER:  # 0.5.0 has a switch
+            site.ctl("set-config", "INCREMENTAL_SNAPSHOTS", "true")
         node = LibvirtNode(SiteAsPlane(site.folder, site.processes), host, admin)
         site.processes.wait_until("the node has reported", node.is_ready, START_SECONDS_MAX)
         register_image(node)

@@ -24,7 +24,7 @@ HOST = "127.0.0.1"
 CREATED = 201
 ANSWER_SECONDS_MAX = 30
 START_SECONDS_MAX = 60
-BODY: Mapping[str, Any] = {"name": "bench", "cpus": 2, "memory_mb": 4096, "disk_gb": 20}
+BODY: Mapping[str, Any] = {"cpus": 2, "memory_mb": 4096, "disk_gb": 20}
 SIZES = [
     {"cpus": cpus, "memory_mb": memory_mb, "disk_gb": disk_gb}
     for cpus, memory_mb, disk_gb in itertools.product((1, 2, 3, 4), (1024, 2048, 4096, 8192), (10, 40))
@@ -79,6 +79,10 @@ def mixed(client: int, nth: int) -> Mapping[str, Any]:
     return {**BODY, **random.Random(f"{client} {nth}").choice(SIZES)}
 
 
+def _named(bodies: Bodies, client: int, nth: int) -> Mapping[str, Any]:
+    return {"name": f"bench-{client}-{nth}", **bodies(client, nth)}
+
+
 def drive(
     port: int,
     *tokens: str,
@@ -100,7 +104,7 @@ def drive(
     first = next(_first_numbers)
     for number in range(clients):
         ours, theirs = context.Pipe(duplex=False)
-        asked = map(functools.partial(bodies, number), itertools.count(first))
+        asked = map(functools.partial(_named, bodies, number), itertools.count(first))
         if certificate is None:
             connection = http.client.HTTPConnection(HOST, port, timeout=ANSWER_SECONDS_MAX)
         else:

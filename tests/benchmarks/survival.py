@@ -14,7 +14,7 @@ from tests.support.placement import surviving
 
 NODES = 1000
 SETTINGS = {"SURVIVE": "node", "RAM_OVERCOMMIT_RATIO": "1.0", "CPU_OVERCOMMIT_RATIO": "4.0"}
-SMALL = {"name": "bench", "cpus": 1, "memory_mb": 256, "disk_gb": 1}  # so that the measurement hardly fills the fleet
+SMALL = {"cpus": 1, "memory_mb": 256, "disk_gb": 1}  # so that the measurement hardly fills the fleet
 ROUNDS_MAX = 3
 
 

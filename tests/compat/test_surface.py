@@ -16,6 +16,10 @@ from tests.compat.surface import REQUIRED, surface
 BREAKS: dict[str, tuple[str, ...]] = {
     "`fleet ctl prepare-rollback`": ("fleet ctl prepare-rollback",),
     "`fleet ctl check-rollback`": ("fleet ctl check-rollback #1",),
+    "`CONFIRM_DATA_LOSS`": ("CONFIRM_DATA_LOSS",),
+    "`INCREMENTAL_SNAPSHOTS`": ("INCREMENTAL_SNAPSHOTS",),
+    "`STRICT_NAMES`": ("STRICT_NAMES",),
+    "`UNIQUE_NAMES`": ("UNIQUE_NAMES",),
     "`GET /attention`": (
         "AttentionAnswer broken_networks",
         "AttentionAnswer broken_nodes",

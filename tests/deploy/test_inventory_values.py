@@ -326,6 +326,7 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
         "sf_nodes_serial": 1,
         "sf_cluster_config": {"SURVIVES": "node", "RAM_OVERCOMMIT_RATIO": "lots", "PLACEMENT_STRATEGY": "spred"},
     }
+    values["sf_cluster_config"] |= {"STRICT_NAMES": True, "unique_names": False}
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"control": {"hosts": {"c1": values}}}))
     done = playbook(PLAYBOOKS / "rollout.yml", tmp_path / "hosts.yml", "-e", f"sf_fleet_wheel={some_wheel}")
     expected = (
@@ -335,6 +336,8 @@ def test_misspelled_and_missing_names_are_reported_together(tmp_path: Path, some
         "SURVIVES: not a cluster-wide key; did you mean SURVIVE?",
         "RAM_OVERCOMMIT_RATIO: 'lots'",
         "PLACEMENT_STRATEGY: 'spred'",
+        "c1: STRICT_NAMES in sf_cluster_config no longer exists",
+        "c1: unique_names in sf_cluster_config no longer exists",
         'sf_canary is "absent"',
         "c1: sf_nodes_serial applies to the whole run",
     )

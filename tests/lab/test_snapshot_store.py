@@ -38,7 +38,6 @@ def cluster_setting(lab, key, value):
 def db(lab):
     with (
         store_on_nfs(lab),
-        cluster_setting(lab, "INCREMENTAL_SNAPSHOTS", "true"),
         created(lab, "db", "--node h2") as guest,
     ):
         guest.wait_for_boot()

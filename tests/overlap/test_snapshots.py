@@ -32,7 +32,6 @@ def test_a_restored_guest_moves_and_forks_without_its_snapshot():
 
 def test_a_parent_is_deleted_while_its_child_is_made_and_the_child_outlives_the_node():
     settled = play(f"""{TAKEN.rstrip()}
-        increments
         snapshot a
         run n1 a.snapshot snapshot.streamed
         delete_snapshot a.1
@@ -49,7 +48,6 @@ def test_a_parent_is_deleted_while_its_child_is_made_and_the_child_outlives_the_
 
 def test_an_evacuation_takes_the_parent_of_a_spoiled_snapshot():
     settled = play(f"""{TAKEN.rstrip()}
-        increments
         snapshot a
         run n1 a.snapshot
         damage a.2 cut

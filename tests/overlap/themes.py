@@ -145,7 +145,7 @@ REINSTALLED_HOSTS = replace(
 CHAINS = replace(
     REUSED_NAMES,
     subject={"snapshot": 4, "scheduled": 2, "power": 1.5, "power_off": 0.3, "damage": 0.3, "create_from": 0.2},
-    weights={"create_with_disks": 1, "increments": 6, "delete_snapshot": 4, "verify_snapshot": 3, "remove_disk": 1},
+    weights={"create_with_disks": 1, "delete_snapshot": 4, "verify_snapshot": 3, "remove_disk": 1},
 )
 _BY_LAST_DIGIT = (
     HARDWARE,

@@ -121,7 +121,8 @@ def write_inventory(site: PrivateNetwork, page: str, heading: str, **further: ob
     offer_wheels(site)
     inventory = yaml.safe_load((site.inventory / "hosts.yml").read_text())
     values = SMALL_HOSTS | further
-    values |= {"sf_cluster_config": inventory["all"]["vars"]["sf_cluster_config"] | SETTINGS}
+    settings = inventory["all"]["vars"].get("sf_cluster_config", {}) | values.get("sf_cluster_config", {})
+    values["sf_cluster_config"] = settings | SETTINGS
     fence = inventory["hypervisors"]["vars"].get("sf_fence")
     if fence:
         fence["options"]["cipher"] = 3  # ipmi_sim does not say which ciphers it has

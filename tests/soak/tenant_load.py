@@ -23,7 +23,7 @@ from tests.servers import HOST
 TRIES_MAX = 20
 FLOOD_PAUSE_SECONDS = 0.5  # after a refusal; less than the API asks for
 ANSWER_SECONDS_MAX = 120
-SMALL_GUEST = {"name": "guest", "cpus": 1, "memory_mb": 1024, "disk_gb": 1}
+SMALL_GUEST = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 
 
 @dataclass
@@ -43,7 +43,7 @@ class SteadyTenant:
             while not stop.wait(due_at - time.monotonic()):
                 due_at = max(due_at + period_seconds, time.monotonic())
                 cpus = random.choice((1, 2, 4, 8))
-                body = {"name": "guest", "cpus": cpus, "memory_mb": 2048 * cpus, "disk_gb": 20, **self.options}
+                body = {"cpus": cpus, "memory_mb": 2048 * cpus, "disk_gb": 20, **self.options}
                 created = self._call("POST", "/instances", body, key=str(uuid4()))
                 assert created.status == 201, created.sentence()
                 self.uuids.append(created.body["uuid"])

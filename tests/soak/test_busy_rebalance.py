@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.soak]
 
 
 def create(caller, random: Random, **more) -> str:
-    body = {"name": "guest", "cpus": random.choice((2, 4)), "memory_mb": 1024, "disk_gb": 1, **more}
+    body = {"cpus": random.choice((2, 4)), "memory_mb": 1024, "disk_gb": 1, **more}
     answers = []
 
     def is_answered() -> bool:  # a client repeats a create after `placement_busy`

@@ -26,7 +26,7 @@ from tests.support.guests.data_guest import (
 DATA_MB = int(os.environ.get("FLEET_TEST_DATA_MB", "20480"))
 NEEDED_MB = int(2.6 * DATA_MB) + 1024
 NODE_SETTINGS = {"NODE_DISK_RESERVATION_GB": "0.5"}
-STORED_SETTINGS = {"INCREMENTAL_SNAPSHOTS": "true", "SNAPSHOT_SHARE_PERCENT": "100"}
+STORED_SETTINGS = {"SNAPSHOT_SHARE_PERCENT": "100"}
 
 
 @pytest.mark.timeout(SECONDS_MAX)

@@ -83,7 +83,6 @@ def take_two_nights(site):
     fleet = ThreeHosts(site)
     first, second, third = fleet.hosts
     with fleet.api:
-        fleet.command("ctl set-config INCREMENTAL_SNAPSHOTS true")
         fleet.start_guests()
         take_snapshots(fleet, "first")
         _, first_set = blocks("backup.md", "Copy everything off site")

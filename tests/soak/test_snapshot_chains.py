@@ -307,7 +307,7 @@ class Walk:
 @pytest.fixture
 def node(ceph: Ceph, ceph_pool: str) -> Iterator[LibvirtNode]:
     worker = [command_path("sf-worker"), "--lease-seconds", "15"]
-    stored = {"INCREMENTAL_SNAPSHOTS": "true", "CPU_OVERCOMMIT_RATIO": "100"}
+    stored = {"CPU_OVERCOMMIT_RATIO": "100"}
     settings = pool_settings(ceph_pool)
     with libvirt_node(ceph.packages, ceph=ceph, settings=settings, worker=worker, stored_settings=stored) as running:
         CephNode(running, ceph, ceph_pool).await_pool()

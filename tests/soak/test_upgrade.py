@@ -29,6 +29,20 @@ from tests.soak.three_hosts import FLOATING_ADDRESS, GUESTS, ThreeHosts
 pytestmark = pytest.mark.timeout(3600)
 
 LAST = RELEASES[-1]
+# The last release's checklist has these, and today's needs none of them.
+LAST_SETTINGS = {
+    "RAM_OVERCOMMIT_RATIO": 1.0,
+    "SHOW_NODES_TO_TENANTS": False,
+    "STRICT_NAMES": True,
+    "UNIQUE_NAMES": True,
+    "CONFIRM_DATA_LOSS": True,
+    "INCREMENTAL_SNAPSHOTS": True,
+    "AUTO_EVACUATE": True,
+    "AUTO_RETURN": True,
+    "AUTO_LEAVE_BROKEN_HOST": True,
+    "DEFAULT_RESTART": "on-failure",
+    "RECOVERY_PACE": "fast",
+}
 PAUSE_SECONDS_MAX = 90
 PROBE_SECONDS = 0.25
 BACKUPS = "ls /var/backups/sf/upgrades/*.zip 2>/dev/null || true"
@@ -91,7 +105,9 @@ def site(tmp_path_factory):
             checkout = tmp_path_factory.mktemp("last")
             shutil.copy(check_out(LAST.commit, "requirements/run.txt", checkout), site.inventory)
             shutil.copytree(checkout / "wheels", site.folder / "shared/wheels", dirs_exist_ok=True)
-            checklist_site.install_from(site, checkout, sf_snapshots_path=f"{SHARED_FOLDER}/snapshots")
+            store = f"{SHARED_FOLDER}/snapshots"
+            checklist_site.install_from(site, checkout, sf_snapshots_path=store, sf_cluster_config=LAST_SETTINGS)
+            checklist_site.write_inventory(site, checklist_site.PAGE, "2. Write the inventory", sf_snapshots_path=store)
             shutil.copy(site.hosts["c1"].path("/var/lib/sf/admin.key"), site.inventory / "secrets")
         yield site
 

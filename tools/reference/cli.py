@@ -79,7 +79,7 @@ these characters as its name, the name wins. If several ids start with them, fle
 
 ## Questions
 
-With the setting `CONFIRM_DATA_LOSS`, these commands ask on a terminal, unless they have `--yes`:
+These commands ask on a terminal, unless they have `--yes`:
 
 | command | asks |
 |---|---|
@@ -88,8 +88,7 @@ With the setting `CONFIRM_DATA_LOSS`, these commands ask on a terminal, unless t
 | `instance update`, `snapshot policy set` | if they lower the number of snapshots to keep |
 | `node evacuate` | with `--rebuild`, `--restore` or `--snapshot` |
 
-The setting does not affect scripts or the API. Other questions, such as those
-of `instance disk remove` and `storage purge`, do not depend on it.
+Without a terminal, they go ahead. A few others, such as `instance disk remove` and `storage purge`, then need `--yes`.
 
 ## Tab completion
 

@@ -165,7 +165,7 @@ def uuid_or_name(value: Any) -> UUID | str:
 InstanceReference = Annotated[
     UUID | str,
     PlainValidator(uuid_or_name, json_schema_input_type=str),
-    Field(description="the instance's uuid, name or short id; the caller's own namespace is searched first"),
+    Field(description="the instance's uuid, its short id, or its name in the caller's own namespace"),
 ]
 
 
@@ -178,9 +178,7 @@ def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namesp
         return str(reference)
     scope = namespace if caller.is_admin else caller.namespace
     db = ctx.database
-    same = matches(
-        ctx, "instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference)
-    )
+    same = matches("instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference))
     if not same:
         deleted = instances.listing(db, scope, 1, name=reference, state="deleted")
         if deleted:

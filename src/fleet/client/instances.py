@@ -75,7 +75,7 @@ class InstanceFields(TypedDict, total=False):
     network_rate_mb: int
     wait_for_capacity_seconds: int
     make_room: bool
-    unique_name: bool
+    unique_name: bool  # makes `explain` refuse a name that is in use, as `create` always does
     stopped: bool
     external: bool
 

@@ -7,11 +7,13 @@ from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
 from fleet.ledger.records import cdroms, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
 from fleet.model.errors import NetworksChanged
 
 _JOINERS = "namespaces whose instances join networks without a record"
+_NAME = "name"  # its statement must find no row
 
 
 def write(batch: Batch, plan: Plan) -> None:
@@ -35,6 +37,8 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
                 required[len(batch)] = "operation"
             operations.change(batch, change)
     required |= _hold_owners(batch, plans)
+    new_instances = [plan.instance for plan in plans if plan.instance is not None]
+    required |= dict.fromkeys(instance_names.read_holders(batch, new_instances), _NAME)
     for plan in plans:
         if plan.instance is not None:
             assert isinstance(plan.charge, AddCharge), "a new instance needs a charge"
@@ -79,7 +83,11 @@ def _hold_owners(batch: Batch, plans: Sequence[Plan]) -> dict[int, str]:
 
 def check(required: Mapping[int, str], results: Sequence[StatementResult]) -> None:
     for position, kind in required.items():
-        if results[position].matched != 1:
+        if kind == _NAME:
+            holder = results[position].row
+            if holder is not None:
+                raise instance_names.refusal(*holder)
+        elif results[position].matched != 1:
             raise Rollback(Outdated("namespace" if kind == _JOINERS else kind))
         if kind == _JOINERS and results[position].rows[0][0]:
             raise NetworksChanged

@@ -4,8 +4,7 @@
 |----------------------------------------|------------------------------------------------------------|
 | its node                               | arrivals and other updates there, and a change of labels   |
 | the topologies of the affected rules   | the same on those nodes                                    |
-| its namespace, shared, for a rename    | a create with `unique_name`                                |
-| the same, exclusive under UNIQUE_NAMES | every other create and rename                              |
+| its namespace, for a rename            | every create, and other renames                            |
 | the networks that it joins             | a change of their records, and other joins                 |
 | its charges                            | the start of a move, which then finds the new revision     |
 | its row                                | a delete, and the admission of a pending instance          |
@@ -135,7 +134,6 @@ def update(
     with_rules: bool,
     by: str,
     reset_id: str = "",
-    unique_name: bool = False,
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
 
@@ -144,9 +142,9 @@ def update(
 
     def work(conn: Connection) -> UpdateResult:
         node_ids = _lock_nodes(conn, uuid)
-        if wanted.name and unique_name:
+        if wanted.name:
             namespaces.TOUCH.run(conn, name=namespace)
-        elif wanted.name or wanted.names_interfaces:
+        elif wanted.names_interfaces:
             namespaces.HOLD.first(conn, name=namespace)
         seen = instances.get(conn, uuid) if wanted.names_interfaces else None
         interfaces = None if seen is None else interface_changes.reserve(conn, seen, wanted)
@@ -154,7 +152,7 @@ def update(
         if seen is not None and seen.request != before.request:
             raise Rollback(Outdated("instance"))
         result = _changed(before, wanted, interfaces, reset_id)
-        if unique_name and "name" in result.changed:
+        if "name" in result.changed:
             instance_names.require_free(conn, namespace, wanted.name)
         if any(name in InterfaceUpdate.model_fields for name in result.changed):
             interface_changes.require_changeable(conn, before, result.after.request, charges=len(held))

@@ -193,7 +193,9 @@ class Placement(StrictModel):
 class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""
 
-    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = DEFAULT_NAME
+    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
+        default=DEFAULT_NAME, description="Unique in the namespace. If left out, the start of the uuid is appended"
+    )
     namespace: Annotated[Name | None, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = None
     cpus: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(ge=1, le=CPUS_MAX)
     memory_mb: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
@@ -316,7 +318,9 @@ class InstanceRequest(StrictModel):
         default=False, exclude=True, description="Move other instances if needed; admin only"
     )
     unique_name: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = Field(
-        default=False, exclude=True, description="Refuse a name that the namespace already uses, as `UNIQUE_NAMES` does"
+        default=False,
+        exclude=True,
+        description="In an explanation: refuse a name that is in use, as a create always does",
     )
     external: Annotated[bool, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = Field(
         default=False, description="Only reserve capacity: the caller creates the machine"
@@ -456,6 +460,10 @@ class InstanceRequest(StrictModel):
 
     def stored(self) -> StoredRequest:
         return cast(StoredRequest, self.model_dump(mode="json", exclude_defaults=True))
+
+    @property
+    def is_named(self) -> bool:
+        return "name" in self.model_fields_set
 
     @property
     def affinity_spec(self) -> AffinitySpec | None:

@@ -171,7 +171,7 @@ class InstanceResource(FleetResource):
         instances = self.connection.client.instances
         self._require_disks_of_snapshot(planned)
         try:
-            accepted = instances.create(unique_name=True, **request_body(planned))
+            accepted = instances.create(**request_body(planned))
         except NameTaken as refusal:
             raise exists_already(refusal, str(refusal.instance_uuid)) from None
         warn(ctx.diagnostics, accepted.warnings)

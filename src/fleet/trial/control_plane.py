@@ -32,8 +32,7 @@ from fleet.config.keys import KEYS
 from fleet.config.notify_file import read_notify_file
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import current, migrate
-from fleet.ledger.records.control_plane import cluster_config
+from fleet.ledger.db.migrate import migrate
 from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
 from fleet.model.nodes.sample import GOOD_PROBES_TO_RECOVER
@@ -248,11 +247,8 @@ class LocalControlPlane:
         write_shell_file(config, shared | own)
         self.progress("database: " + ("as given" if self.database_url else f"SQLite in {self.state}"))
         with closing(Database(shared["DATABASE_URL"])) as database:
-            is_new = current(database) is None
             migrate(database)
             memory_ratio.settle(database)
-            if is_new:
-                cluster_config.store(database, "INCREMENTAL_SNAPSHOTS", "true")
         self.processes.start("sf-api", [*(self.api_command or [command_path("sf-api")]), "--config", str(config)])
         self._await_server("sf-api", lambda: _ready(self.port) and key_file.exists())
         self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")

@@ -62,7 +62,6 @@ def _add_installed_guest(scenario: Scenario, office: As) -> None:
 
 def _add_recreated_guest(scenario: Scenario, office: As) -> None:
     """The chain's middle is deleted, so only a hidden snapshot has the second block."""
-    scenario.configure("INCREMENTAL_SNAPSHOTS", "true")
     original = scenario.create("filed", office, placement=ON_NODE, networks=["office"], image="kept")
     scenario.finish(original)
     disk = root_disk(scenario.served.folder, original["uuid"])

@@ -20,7 +20,7 @@ from tests.support.api.served import SECRET, As, Names, Served, assert_problem, 
 
 pytestmark = pytest.mark.system
 
-SHAPE = {"name": "web", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
+SHAPE = {"cpus": 1, "memory_mb": 128, "disk_gb": 1}
 KEY_LIVES = (3, 12, 48, 192)
 """Key lifetimes in seconds. The next is tried if a key expires before its first use."""
 

@@ -70,7 +70,7 @@ def pair(served: Served, admin: As, new_name: Names) -> Iterator[Pair]:
     with served.namespace(ns) as owner:
         for name in (node, other):
             served.node(name, labels={"only": name})
-            body = {"name": "web", "cpus": 1, "memory_mb": 64, "placement": {"node": name}}
+            body = {"name": "web" if name == node else "db", "cpus": 1, "memory_mb": 64, "placement": {"node": name}}
             placed = owner.post("/instances", body)
             assert placed.status_code == 201, placed.text
             made.append(placed.json()["operation_id"])

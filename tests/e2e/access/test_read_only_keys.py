@@ -32,8 +32,8 @@ ONLY_COMPUTES = re.compile(r"POST (/sf)?/auth|POST /placements/explain|POST /adm
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=64"}
 DRY_RUNS = [
     ("POST", "/instances/batch", {"instance": SMALL, "count": 2}),
-    ("PATCH", "/instances/web", {"name": "db", "tags": {"role": "db"}, "protected": True}),
-    ("POST", "/instances/web/migrate", {}),
+    ("PATCH", "/instances/{web}", {"name": "db", "tags": {"role": "db"}, "protected": True}),
+    ("POST", "/instances/{web}/migrate", {}),
     ("POST", "/nodes/n1/drain", {}),
     ("POST", "/nodes/dead/evacuate", {"fenced": True, "rebuild": True}),
     ("POST", "/rebalance", {}),
@@ -103,7 +103,7 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     web = made("/instances", request | {"name": "web"})
     execute(db, "UPDATE instances SET state = 'running'")
     execute(db, "UPDATE operations SET state = 'done'")
-    fork = made("/instances/web/fork", {})
+    fork = made(f"/instances/{web['uuid']}/fork", {})
     waiting = made("/instances", request | {"name": "waiting", "memory_mb": 65_000, "wait_for_capacity_seconds": 900})
     assert admin.post("/instances", request | {"cpus": 999}).status_code == 507
     foreign = {"name": "sf", "namespace": "ci", "cpus": 1, "memory": 64, "disk": [{"size": 1, "base": "signed"}]}
@@ -193,8 +193,10 @@ def test_route_without_a_mark_is_closed(site: KeyHolders, monkeypatch: pytest.Mo
 def test_dry_runs_are_answered_and_store_nothing(site: KeyHolders) -> None:
     reader = site.reader("system", "dry")
     before = site.stored()
+    web = reader.get("/instances?name=web").json()["items"][0]["uuid"]
 
-    for method, path, body in DRY_RUNS:
+    for method, template, body in DRY_RUNS:
+        path = template.format(web=web)
         answer = reader.call(method, path, body | {"dry_run": True}, Idempotency_Key="dry")
         assert answer.status_code == 200, (path, answer.text)
         assert SECRET not in answer.text
@@ -205,11 +207,11 @@ def test_dry_runs_are_answered_and_store_nothing(site: KeyHolders) -> None:
             )
         assert reader.raw(method, path, '{"dry_run": true, "dry_run": false}').status_code == 400
         assert reader.raw(method, path, '{"dry_run": true}', Content_Type="text/plain").status_code == 400
-    for body in (SMALL, SMALL | {"cpus": 999}, {"instance": "web", "reason": "migrate"}):
+    for body in (SMALL, SMALL | {"cpus": 999}, {"instance": web, "reason": "migrate"}):
         answer = reader.post("/placements/explain", body)
         assert answer.status_code == 200, answer.text
         assert SECRET not in answer.text
-    assert_problem(reader.post("/instances/web/stop", {"dry_run": True}), 403, "forbidden")
+    assert_problem(reader.post(f"/instances/{web}/stop", {"dry_run": True}), 403, "forbidden")
 
     assert site.stored() == before
 

@@ -83,7 +83,7 @@ def test_scenario_responses_match_documented_schemas(
     step("POST", "/placements/explain", shape)
     step("POST", "/placements/explain", {**shape, "cpus": 999_999})
     step("GET", "/placements/capacity", query=f"?cpus=1&memory_mb=64&namespace={ns}")
-    step("POST", "/instances", {**shape, "cpus": 999_999}, status=507)
+    step("POST", "/instances", {**shape, "name": "huge", "cpus": 999_999}, status=507)
     assert step("GET", "/instances", query=f"?namespace={ns}&search=EB&tag=a&tag=b=")["items"]
     step("GET", "/instances", query="?tag==b", status=400)
     step("GET", "/nodes/{name}/load", query="?seconds=3600", name=node)

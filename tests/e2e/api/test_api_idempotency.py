@@ -73,7 +73,7 @@ def test_key_belongs_to_its_namespace(served: Served, owner: As, new_name: Names
 def test_admin_reusing_tenant_key_does_not_get_tenant_response(served: Served, admin: As, new_name: Names) -> None:
     name = new_name("ns")
     with served.namespace(name) as owner:
-        body = {**SHAPE, "namespace": name}
+        body = {"cpus": 1, "memory_mb": 128, "namespace": name}
         first = owner.post("/instances", body, Idempotency_Key=name)
         theirs = admin.post("/instances", body, Idempotency_Key=name)
 

@@ -221,7 +221,7 @@ def test_create_from_file(fleet: Callable[..., Ended], tmp_path: Path, new_name:
     file.write_text(f"name: {name}\ntags: {{role: web}}\nresources: {{cpus: 2.0, memory: 2 GB, disk: 1.5 GB}}\n")
 
     made = fleet("instance", "create", "--file", str(file), "--json")
-    overridden = fleet("instance", "create", "--file", str(file), "--cpus", "1", "--json")
+    overridden = fleet("instance", "create", f"{name}-2", "--file", str(file), "--cpus", "1", "--json")
 
     assert made.code == 0, made
     shown = fleet("instance", "show", made.json["uuid"], "--json").json
@@ -400,7 +400,7 @@ def test_instance_name_works_wherever_its_uuid_does(fleet, served, new_name) -> 
 
 def test_delete_continues_after_refusal(fleet, new_name) -> None:
     name = new_name("vm")
-    uuids = [created(fleet, name=name)["uuid"], created(fleet)["uuid"]]
+    uuids = [created(fleet, name=name)["uuid"], created(fleet, name=new_name("vm"))["uuid"]]
 
     ended = fleet("instance", "delete", name, "absent", uuids[1], "--json")
 

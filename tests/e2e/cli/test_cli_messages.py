@@ -162,14 +162,13 @@ def test_tenant_gets_no_names_but_those_of_its_own_nodes(
     assert "did you mean sim-07?" in fleet("instance", "list", "--node", "sim07").err
 
 
-def test_second_instance_of_a_name_gets_a_warning(fleet: Fleet) -> None:
+def test_second_instance_of_a_name_is_refused(fleet: Fleet) -> None:
     first = created(fleet, "--node", "sim-04", name="twice")
-    preview = fleet("instance", "create", "twice", *SMALL.split(), "--dry-run")
-    second = created(fleet, "--node", "sim-04", name="twice")
 
-    assert "warnings" not in first
-    assert f"warning: instance {first['uuid']} is called twice too" in preview.err
-    assert second["warnings"][0].endswith(f"fleet instance update {second['uuid']} --name NAME")
+    for options in ((), ("--dry-run",), ("--unique-name",)):
+        second = fleet("instance", "create", "twice", *SMALL.split(), *options)
+
+        assert (second.code, first["uuid"] in second.err) == (1, True), second
 
 
 def test_sizes_can_be_relative(fleet: Fleet) -> None:

@@ -1,9 +1,13 @@
 """`--tag` in place of names. External instances need no worker; tests/soak/test_ssh.py has real guests."""
 
+from contextlib import closing
+
 import pytest
 
 from fleet.cli.printing import question
+from fleet.ledger.db.database import Database
 from tests.support.api.cli_setup import created, room  # noqa: F401
+from tests.support.ledger.fleet_setup import give_name
 
 
 @pytest.fixture
@@ -19,11 +23,13 @@ def remaining(fleet, tag):
     return {instance["uuid"] for instance in fleet("instance", "list", "--tag", tag, "--json").json["items"]}
 
 
-def test_delete_stays_in_one_namespace_and_goes_on_after_a_refusal(fleet, tag):
+def test_delete_stays_in_one_namespace_and_goes_on_after_a_refusal(fleet, served, tag):
     fleet("namespace", "create", "shop")
     protected = reserve(fleet, "db", tag)
     fleet("instance", "update", protected, "--protect")
-    twins = [reserve(fleet, "twin", tag) for _ in range(2)]
+    twins = [reserve(fleet, name, tag) for name in ("twin", "other")]
+    with closing(Database(served.database_url)) as db:
+        give_name(db, twins[1], "twin")
     foreign = reserve(fleet, "shop/web", tag)
 
     own = fleet("instance", "delete", "--tag", tag, "--yes", "--json")

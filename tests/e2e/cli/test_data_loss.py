@@ -1,4 +1,4 @@
-"""CONFIRM_DATA_LOSS: which commands ask, and that nothing changes without a yes."""
+"""Which commands ask before they destroy data, and that nothing changes without a yes."""
 
 import io
 import sys
@@ -11,7 +11,6 @@ from fleet.ledger.db.database import Database
 from tests.support.api.cli_setup import created, room  # noqa: F401 - an autouse fixture
 from tests.support.ledger.fleet_setup import execute
 
-SETTING = "/admin/config/CONFIRM_DATA_LOSS"
 QUESTION = "[y/N]"
 SNAPSHOT = {"uuid": "1", "name": "nightly", "namespace": "system"}
 COMMANDS = (
@@ -30,11 +29,6 @@ COMMANDS = (
 class Keyboard(io.StringIO):
     def isatty(self):
         return True
-
-
-@pytest.fixture(autouse=True)
-def switched_on(admin):
-    admin.put(SETTING, {"value": True}).raise_for_status()
 
 
 @pytest.fixture
@@ -90,9 +84,10 @@ def test_change_is_sent_only_after_a_yes(fleet, admin, db, on_terminal, new_name
         on_terminal(f"{words} --yes")
     with pytest.raises(Sent):
         fleet(*words.split())
-    admin.delete(SETTING).raise_for_status()
-    with pytest.raises(Sent):
-        on_terminal(words)
+
+
+def test_command_line_of_the_last_release_is_told_to_ask(admin):
+    assert admin.get("/client-settings").json() == {"confirm_data_loss": True}
 
 
 def test_delete_asks_once_for_all_and_names_their_disks(fleet, on_terminal):

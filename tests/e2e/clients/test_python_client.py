@@ -21,7 +21,7 @@ from fleet.client import (
 )
 from tests.hypervisor.image_files import qcow2, serving
 from tests.support.api.scripted_api import dead_host
-from tests.support.programs.preset_plane import NO_CACHE, preset_plane
+from tests.support.programs.preset_plane import NO_CACHE, make_namesake, preset_plane
 from tests.tidy.tree import ROOT
 
 pytestmark = pytest.mark.system
@@ -102,13 +102,14 @@ def test_life_of_an_instance(client):
     assert [instances.delete(instance).wait().state for instance in (fork, created)] == ["deleted", "deleted"]
 
 
-def test_refusals(client):
+def test_refusals(plane, client):
     first = client.instances.create("twin", **SMALL, external=True).wait()
     with pytest.raises(NameTaken) as taken:
-        client.instances.create("twin", **SMALL, unique_name=True)
+        client.instances.create("twin", **SMALL)
     assert taken.value.instance_uuid == first.uuid
 
-    second = client.instances.create("twin", **SMALL, external=True)
+    second = client.instances.create("second", **SMALL, external=True)
+    make_namesake(plane, second.uuid, "twin")
     for look_up in (client.instances.get, client.instances.find):
         with pytest.raises(AmbiguousName) as ambiguous:
             look_up("twin")

@@ -44,9 +44,7 @@ def guest(served: Served, admin: As, new_name: Names) -> tuple[str, int]:
     """An instance's uuid, and the id of its node, whose worker has reported and is now stopped."""
     name = new_name("node")
     served.node(name)
-    made = admin.post(
-        "/instances", {"name": "web", "cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": name}}
-    )
+    made = admin.post("/instances", {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": name}})
     assert made.status_code == 201, made.text
     assert_problem(admin.get(f"/instances/{made.json()['uuid']}/console"), 409, "conflict")
     with closing(Database(served.database_url)) as db:

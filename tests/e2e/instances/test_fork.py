@@ -12,7 +12,9 @@ from tests.support.services.reschedule_setup import runs
 def test_fork_is_idempotent_and_only_the_admin_forces_it(served: Served, admin: As, owner: As, new_name: Names) -> None:
     node = new_name("fork")
     served.node(node)
-    source = owner.post("/instances", {"cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()["uuid"]
+    source = owner.post("/instances", {"name": "web", "cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()[
+        "uuid"
+    ]
     path = f"/instances/{source}/fork"
     with closing(Database(served.database_url)) as db:
         runs(Mock(database=db), source)
@@ -27,7 +29,7 @@ def test_fork_is_idempotent_and_only_the_admin_forces_it(served: Served, admin: 
     forced = admin.post(path, {"force": True}).json()["uuid"]
     [event] = [one for one in admin.get(f"/instances/{forced}/events").json()["items"] if one["message"] == FORCED]
     assert event["payload"]["by"].startswith("system/")
-    assert owner.get(f"/instances/{forced}").json()["name"] == "instance-fork"
+    assert owner.get(f"/instances/{forced}").json()["name"] == "web-fork"
 
     owner.delete(f"/instances/{source}")
     assert owner.post(path, {"name": "copy"}, Idempotency_Key="one").json() == first.json()

@@ -18,7 +18,7 @@ from tests.servers import wait_until
 from tests.support.api.served import As, Names, Served, assert_problem
 
 BODY = {"limit_cpus": 4, "limit_memory_mb": 1024, "limit_disk_gb": 10, "expires_in_seconds": 3600}
-SHAPE = {"name": "web", "cpus": 2, "memory_mb": 256, "disk_gb": 1}
+SHAPE = {"cpus": 2, "memory_mb": 256, "disk_gb": 1}
 NODE = "claimed"
 TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z")
 FIELDS = [

@@ -14,7 +14,7 @@ from tests.support.api.served import As, Fleet, Names, Served
 
 SIZES = ("--cpus", "4", "--memory", "1024", "--disk", "10")
 DAY = ("--expires-in", "1d")
-SHAPE = {"name": "web", "cpus": 2, "memory_mb": 256, "disk_gb": 1}
+SHAPE = {"cpus": 2, "memory_mb": 256, "disk_gb": 1}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -52,6 +52,7 @@ def publish(served: Served, name: str, offer: HardwareOffer | None, **metrics: A
 
 
 def create(caller: As, node: str) -> str:
+    caller.call("PATCH", "/instances/db", {"name": f"before-{node}"})  # an earlier test may have left one
     return caller.post("/instances", FAST | {"placement": {"node": node}}).raise_for_status().json()["uuid"]
 
 

@@ -27,7 +27,7 @@ def nodes(served: Served, admin: As) -> None:
 
 def shape(**changes: Any) -> dict[str, Any]:
     placement = {"labels": {LABEL: "yes", **changes.pop("labels", {})}}
-    return {"name": "web", "cpus": 1, "memory_mb": MIB, "disk_gb": 1, "placement": placement, **changes}
+    return {"cpus": 1, "memory_mb": MIB, "disk_gb": 1, "placement": placement, **changes}
 
 
 def test_reported_count_fits_and_next_create_is_refused(owner: As) -> None:

@@ -306,9 +306,10 @@ def test_decisions_and_operations_have_the_present_name_of_their_instance(tenant
 def test_list_by_uuid_has_only_those_that_the_caller_sees_and_the_other_filters_allow(tenant: As, admin: As) -> None:
     first = created(tenant, name="picked")["uuid"]
     second = created(tenant)["uuid"]
-    created(tenant, name="picked")
+    created(tenant, name="left-out")
     foreign = created(admin)["uuid"]
     query = f"/instances?uuid={first}&uuid={second}&uuid={foreign}"
 
     assert [instance["uuid"] for instance in tenant.get(query).json()["items"]] == [second, first]
     assert [instance["uuid"] for instance in tenant.get(f"{query}&name=picked").json()["items"]] == [first]
+    assert tenant.get(f"{query}&name=left-out").json()["items"] == []

@@ -48,7 +48,7 @@ def web(admin: As) -> dict[str, Any]:
 
 
 def created(fleet: Fleet, *flags: str) -> str:
-    ended = fleet("instance", "create", "one", *SMALL, *flags, "--json")
+    ended = fleet("instance", "create", *SMALL, *flags, "--json")
     assert ended.code == 0, ended.err
     uuid: str = ended.json["uuid"]
     return uuid

@@ -76,28 +76,28 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
 
     done("namespace create ci")
     web = done("instance create web --namespace ci --cpus 2 --memory 64 --disk 3 --wait")
-    taken = done("snapshot create web --name first --wait")
+    taken = done("snapshot create ci/web --name first --wait")
     assert (taken["state"], taken["namespace"], taken["instance_uuid"]) == ("ready", "ci", web["uuid"])
-    assert "has a snapshot named first" in refused("snapshot create web --name first")
-    assert "first" in fleet("snapshot", "list", "--instance", "web").out
+    assert "has a snapshot named first" in refused("snapshot create ci/web --name first")
+    assert "first" in fleet("snapshot", "list", "--instance", "ci/web").out
 
-    assert "holds one disk" in fleet("snapshot", "export", "first", "out.qcow2", "--disk=data", "--disk=root").err
-    done("snapshot export first out.qcow2")
+    assert "holds one disk" in fleet("snapshot", "export", "ci/first", "out.qcow2", "--disk=data", "--disk=root").err
+    done("snapshot export ci/first out.qcow2")
     exported = tmp_path / "out.qcow2"
     assert hashlib.sha256(exported.read_bytes()).hexdigest() == taken["sha256"]
     with exported.open("rb") as file:
         assert read_facts(file, "export", taken["size_bytes"]).disk_bytes == 3 * GIB
 
-    assert "only a stopped one can be restored" in refused("instance restore web --snapshot first")
-    done("instance stop web --wait")
-    assert done("instance restore web --snapshot first --wait")["state"] == "stopped"
+    assert "only a stopped one can be restored" in refused("instance restore ci/web --snapshot first")
+    done("instance stop ci/web --wait")
+    assert done("instance restore ci/web --snapshot first --wait")["state"] == "stopped"
     copy = done("instance create copy --namespace ci --snapshot first --wait")
-    shown = done("instance show copy")
+    shown = done("instance show ci/copy")
     assert (shown["state"], shown["cpus"], shown["disk_gb"], shown["snapshot"]) == ("running", 2, 3, taken["uuid"])
 
-    done("instance stop copy --wait")
-    assert "another instance, web" in done("instance restore copy --snapshot first --wait")["warnings"][0]
-    assert "warnings" not in done("instance restore web --snapshot first --wait")
+    done("instance stop ci/copy --wait")
+    assert "another instance, web" in done("instance restore ci/copy --snapshot first --wait")["warnings"][0]
+    assert "warnings" not in done("instance restore ci/web --snapshot first --wait")
     with monkeypatch.context() as terminal:
         terminal.setattr(sys.stderr, "isatty", lambda: True)
         for answer, options, code in (("\n", [], 2), ("y\n", [], 0), ("", ["--yes"], 0)):
@@ -107,25 +107,25 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
     stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
     content = stored.read_bytes()
     stored.write_bytes(b"garbage!" + content[8:])
-    assert "is damaged" in refused("instance restore web --snapshot first --wait")
-    assert "is damaged" in refused("snapshot export first damaged.qcow2")
+    assert "is damaged" in refused("instance restore ci/web --snapshot first --wait")
+    assert "is damaged" in refused("snapshot export ci/first damaged.qcow2")
     stored.write_bytes(content[:-1])
-    assert "is damaged" in refused("instance restore web --snapshot first --wait")
-    assert "is damaged" in refused("snapshot export first damaged.qcow2")
+    assert "is damaged" in refused("instance restore ci/web --snapshot first --wait")
+    assert "is damaged" in refused("snapshot export ci/first damaged.qcow2")
     assert list(tmp_path.glob("*damaged*")) == []
 
-    done("instance update web --name renamed")
-    done(f"instance delete renamed {copy['uuid']} --wait")
+    done("instance update ci/web --name renamed")
+    done(f"instance delete ci/renamed {copy['uuid']} --wait")
     for name in ("web", "renamed"):
-        assert "first" in fleet("snapshot", "list", "--instance", name).out
+        assert "first" in fleet("snapshot", "list", "--instance", f"ci/{name}").out
     assert "no such instance" in refused("snapshot list --instance web --namespace system")
     done("instance create web --namespace ci --cpus 1 --memory 64 --wait")
-    assert "first" in fleet("snapshot", "list", "--instance", "web").out
-    done("instance delete web --wait")
+    assert "first" in fleet("snapshot", "list", "--instance", "ci/web").out
+    done("instance delete ci/web --wait")
     assert "still holds 1 snapshot" in refused("namespace delete ci")
-    done("snapshot delete first")
+    done("snapshot delete ci/first")
     wait_until(lambda: not stored.parent.exists(), seconds=60, what="the removal")  # the API's tidying may take it over
-    assert "no such snapshot: first" in refused("snapshot show first")
+    assert "no such snapshot: first" in refused("snapshot show ci/first")
     assert fleet("namespace", "delete", "ci").code == 0
 
 
@@ -140,13 +140,13 @@ def test_deleted_guest_returns_after_a_rebuild(worker: None, served: Served, fle
     done("namespace create ci")
     options = "--tag role=db --snapshot-every 300d --user-data user-data"
     done(f"instance create web --namespace ci --cpus 1 --memory 64 --disk 1 {options} --wait")
-    before = done("instance show web")
-    done("snapshot create web --name last --wait")
-    assert "still exists" in fleet("instance", "recreate", "--snapshot", "last").err
-    assert fleet("snapshot", "show", "last", "--json").json["instance_exists"]
+    before = done("instance show ci/web")
+    done("snapshot create ci/web --name last --wait")
+    assert "still exists" in fleet("instance", "recreate", "--snapshot", "ci/last").err
+    assert fleet("snapshot", "show", "ci/last", "--json").json["instance_exists"]
     copy = done("instance create copy --namespace ci --snapshot last --wait")
     assert any("fleet instance recreate --snapshot ci/last" in warning for warning in copy["warnings"])
-    done("instance delete web --wait")
+    done("instance delete ci/web --wait")
     with closing(Database(served.database_url)) as db:
         execute(db, "DELETE FROM disk_snapshots")
         store = DiskSnapshotStore(load_settings(None, {"FLEET_SNAPSHOTS_PATH": str(tmp_path / "snapshots")}))
@@ -160,13 +160,15 @@ def test_deleted_guest_returns_after_a_rebuild(worker: None, served: Served, fle
         assert "secret" not in preview.text + reader.get("/snapshots/last").text
         assert reader.post("/instances/recreate", {"snapshot": "last"}).status_code == 403
         assert stranger.post("/instances/recreate", {"snapshot": "last"}).status_code == 404
-    assert "web would get all its settings back" in fleet("instance", "recreate", "--snapshot", "last", "--dry-run").out
+    assert (
+        "web would get all its settings back" in fleet("instance", "recreate", "--snapshot", "ci/last", "--dry-run").out
+    )
     with Client(served.url, key=served.admin_key) as client:
-        assert client.instances.preview_recreate("last").placement.fits
-        assert not client.snapshots.get("last").instance_exists
-        accepted = client.instances.recreate("last", idempotency_key="once")
+        assert client.instances.preview_recreate("last", namespace="ci").placement.fits
+        assert not client.snapshots.get("last", namespace="ci").instance_exists
+        accepted = client.instances.recreate("last", namespace="ci", idempotency_key="once")
         assert client.snapshots.list()[0].instance_exists
-        assert client.instances.recreate("last", idempotency_key="once").raw == accepted.raw
+        assert client.instances.recreate("last", namespace="ci", idempotency_key="once").raw == accepted.raw
         after = accepted.wait().raw
 
     assert after["uuid"] != before["uuid"]

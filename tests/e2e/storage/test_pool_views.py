@@ -87,7 +87,7 @@ def test_quota_on_a_pool_takes_sizes(fleet: Fleet) -> None:
     ],
 )
 def test_request_file_takes_the_option_and_the_fields_of_the_api(fleet: Fleet, entry: str) -> None:
-    Path("web.yaml").write_text(f"name: web\ndata_disks: [{entry}]\n")
+    Path("web.yaml").write_text(f"data_disks: [{entry}]\n")
 
     uuid = fleet("instance", "create", "-f", "web.yaml", *SMALL, "--json").json["uuid"]
 

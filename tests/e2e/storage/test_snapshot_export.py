@@ -29,7 +29,7 @@ NODE = {"name": "a", "cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500}
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
     """The snapshot `last` builds on a deleted one. Its disk has grown, and has changed and zeroed blocks."""
     rng = random.Random(84)
-    plane = preset_plane(tmp_path_factory.mktemp("export"), {"INCREMENTAL_SNAPSHOTS": "true"}, simulated=[NODE])
+    plane = preset_plane(tmp_path_factory.mktemp("export"), {}, simulated=[NODE])
     with plane, plane.client() as client:
         uuid = client.instances.create("db", cpus=1, memory_mb=64, disk_gb=1).wait().uuid
         driver = simulated_hypervisor(plane.state / "instances/simulated-domains", "a")

@@ -178,8 +178,8 @@ def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
     rig.context.configuration.forget()
     fleet_setup.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
-    small = InstanceRequest.model_validate({"name": "i", "cpus": 1, "memory_mb": 64, "disk_gb": 1})
-    too_big = InstanceRequest.model_validate({"name": "i", "cpus": 4, "memory_mb": 64, "disk_gb": 1})
+    small = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "disk_gb": 1})
+    too_big = InstanceRequest.model_validate({"cpus": 4, "memory_mb": 64, "disk_gb": 1})
     before = traces(rig)
 
     for number in range(KILLS):

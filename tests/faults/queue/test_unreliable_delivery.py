@@ -115,13 +115,13 @@ def test_counters_do_not_leak_over_many_cycles(rig: Rig, sent: list[WakeUp]) -> 
     with rig.workshop() as shop:
         for cycle in range(sized(15, soak=200)):
             size = {"cpus": 1 + cycle % 3, "memory_mb": 64 + cycle, "disk_gb": 1 + cycle % 5}
-            moved = rig.accept("moved", **size)
+            moved = rig.accept(f"moved-{cycle}", **size)
             work()
             migrate(rig, moved.uuid)
             work()
             for node in ("n1", "n2"):
                 rig.set_faults(node, REFUSES)
-            failed = rig.accept("failed", **size)
+            failed = rig.accept(f"failed-{cycle}", **size)
             work()
             for node in ("n1", "n2"):
                 rig.set_faults(node, {})

@@ -86,12 +86,6 @@ def limit_snapshots(world, size_gb):
     world.ctx.configuration.forget()
 
 
-@step(0)
-def increments(world):
-    cluster_config.store(world.db, "INCREMENTAL_SNAPSHOTS", "true")
-    world.ctx.configuration.forget()
-
-
 @step(0, choices.snapshots, is_optional=False)
 def verify_snapshot(world, source):
     verification.request(world.ctx, snapshot_named(world, source), is_admin=True)

@@ -78,7 +78,8 @@ def test_tenant_can_neither_raise_nor_escape_a_ceiling(ctx, db, admin, tenant):
         assert tenant.patch(path, json={"disk_iops": iops}).status_code == 403
         assert tenant.patch(CEILINGS, json={"disk_iops": iops}).status_code == 403
         assert admin.patch(path, json={"disk_iops": iops}).json()["disk_iops"] == iops
-        assert limits_at(tenant, tenant.post(f"{path}/fork").headers["Location"]) == (100, 7, 10)
+        fork = tenant.post(f"{path}/fork", json={"name": f"fork-{iops}"})
+        assert limits_at(tenant, fork.headers["Location"]) == (100, 7, 10)
     for created in create_batch(ctx, [WaitingCreate("shop", InstanceRequest(**SIZE))] * 2):
         assert RateLimits.of(instances.get(db, created.uuid).request) == (100, 0, 10)
     assert limits_at(tenant, CEILINGS) == (100, 0, 10)

@@ -397,7 +397,6 @@ def test_commands_work_with_real_worker_and_api(
     )
     assert "adopt it first" in fleet("ctl audit-domains --delete mail")[1]["detail"]
     assert fleet("ctl audit-domains --delete mail --adopt forgotten")[0] == 2
-    assert fleet("ctl set-config CONFIRM_DATA_LOSS true")[0] == 0
     with monkeypatch.context() as terminal:
         terminal.setattr("sys.stdin", Mock(isatty=lambda: True, readline=lambda: "n\n"))
         terminal.setattr("sys.stderr.isatty", lambda: True)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.base.units import GIB
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
@@ -140,9 +139,9 @@ def test_chain_outlasts_a_copy_that_was_not_read_back(site: Outage) -> None:
     guest.next_night()
     increment = guest.next_night()
     guest.fill()
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", None)
-    site.context.configuration.forget()
-    full = guest.next_night()
+    with pytest.MonkeyPatch.context() as without_parent:
+        without_parent.setattr("fleet.services.disk_snapshots.chains._earlier_copies", lambda *_: iter(()))
+        full = guest.next_night()
     execute(site.db, f"UPDATE disk_snapshots SET links = NULL WHERE uuid = '{full.uuid}'")  # as from a worker of 0.4.0
     execute(site.db, "UPDATE snapshot_schedules SET keep = 1")
 

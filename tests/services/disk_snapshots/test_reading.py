@@ -36,8 +36,7 @@ TITLE = "Get a disk out of the store without fleet"
 NEWEST = b"a" * BLOCK_BYTES + b"B" * BLOCK_BYTES + bytes(BLOCK_BYTES)
 
 
-def set_increments(site: Outage) -> None:
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", "true")
+def uncache_settings(site: Outage) -> None:
     cluster_config.store(site.db, "SCHEDULER_CACHE_TIMEOUT", "0")
     site.context.configuration.forget()
 
@@ -45,7 +44,7 @@ def set_increments(site: Outage) -> None:
 @pytest.fixture
 def increment(site: Outage) -> DiskSnapshot:
     """It keeps one block of its parent, changes the second and zeroes the third. The guest has written since."""
-    set_increments(site)
+    uncache_settings(site)
     (uuid,) = site.fill(1)
     disk = site.driver("n1").disk(uuid)
     disk.write(0, b"a" * 3 * BLOCK_BYTES)
@@ -139,7 +138,7 @@ def test_evacuation_joins_the_chain(site: Outage, increment: DiskSnapshot) -> No
 
 
 def test_page_gets_a_grown_disk_with_zeroed_blocks_out_of_the_store(site: Outage, qemu_img, tmp_path: Path) -> None:
-    set_increments(site)
+    uncache_settings(site)
     uuid = site.create("web", placement={"node": "n1"}, data_disks=[{"name": "data", "size_gb": 1}]).uuid
     site.work()
     site.driver("n1").disk(uuid, "data").write(0, b"a" * 3 * BLOCK_BYTES)

@@ -67,7 +67,7 @@ class Tenant:
 
     def fork(self) -> None:
         if self.held and len(self.held) < HELD_MAX:
-            request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "name": "copy"})
+            request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64})
             source = self._one()
             self._keep("fork", until_known(lambda: fork(self.ctx, source, request)))
 

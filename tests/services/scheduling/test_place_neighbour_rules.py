@@ -109,7 +109,7 @@ def test_dry_run_gives_the_warnings_of_the_real_request_and_none_about_another_t
     ctx = fleet_of(db, "ab")
     noisy = on(ctx, "a", NOISY)
     on(ctx, "b", SHY)
-    body = {"cpus": 2, "memory_mb": 64, **NOISY}  # only b has room
+    body = {"cpus": 2, "memory_mb": 64, **NOISY, "name": "noisier"}  # only b has room
     request = InstanceRequest.model_validate(body)
 
     assert explain_again(ctx, noisy, Reason.MIGRATE, node="b").warnings[-1] == WARNING
@@ -231,7 +231,7 @@ def test_enforced_creates_and_forks_respect_neighbours(db):
     on(ctx, "d", {"cpus": 60})
 
     made = created(ctx, NOISY)
-    pinned = refused(create(ctx, NOISY, placement={"node": "b"}))
+    pinned = refused(create(ctx, NOISY, name="pinned", placement={"node": "b"}))
     copy = refused(fork(ctx, shy, fork_request(instances.get(db, shy))))
 
     assert made.node == "d"

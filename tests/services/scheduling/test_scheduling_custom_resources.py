@@ -242,7 +242,7 @@ def test_fork_needs_its_own(db, ctx):
     source = instances.get(db, running(ctx, licences(1)).uuid)
 
     fork.fork(ctx, source.uuid, fork.fork_request(source))
-    refusal = refused(fork.fork(ctx, source.uuid, fork.fork_request(source)))
+    refusal = refused(fork.fork(ctx, source.uuid, fork.fork_request(source, "second")))
     assert "2 of 2 licence in use" in refusal.detail
     assert refusal.remedies()
     fork.fork(ctx, source.uuid, fork.fork_request(source), force=True)

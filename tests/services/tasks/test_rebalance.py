@@ -1,6 +1,7 @@
 """Rebalancing and making room, from the API to simulated nodes. The tests play the reconciler and the workers."""
 
 import json
+import re
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -325,7 +326,8 @@ def test_a_run_ends_if_no_worker_takes_a_move(fleet: Cluster) -> None:
     task = fleet.post("/rebalance", 202)
     runner.advance(fleet.context, fleet.lease, task["id"])
     execute(fleet.db, "UPDATE task_moves SET retry_at = 0")
-    assert fleet.finish(task["id"])["reason"] == "instance i did not move: the worker of n2 does not respond"
+    reason = fleet.finish(task["id"])["reason"]
+    assert re.fullmatch(r"instance i[-\d]* did not move: the worker of n2 does not respond", reason)
 
 
 def test_the_command_previews_applies_and_then_finds_nothing(
@@ -377,12 +379,14 @@ def fragmented(fleet: Cluster) -> Cluster:
 
 def test_make_room_shows_the_moves_and_carries_them_out(fragmented: Cluster) -> None:
     refusal = fragmented.post("/instances", 507, **LARGE)
-    assert remedy_lines(refusal)[-1] == "  system/i from n1 to n2: frees 8 vCPUs and 512 MiB on n1 for the request"
+    (small,) = (one.name for one in instances.listing(fragmented.db, None, 99) if one.cpus == 8)
+    move = f"  system/{small} from n1 to n2: frees 8 vCPUs and 512 MiB on n1 for the request"
+    assert remedy_lines(refusal)[-1] == move
     assert fragmented.post("/placements/explain", 200, **LARGE)["make_room"] == refusal["make_room"]
     body, key = {**LARGE, "make_room": True}, {"Idempotency-Key": "once"}
     created, repeated = (fragmented.api.post("/instances", json=body, headers=key).json() for _ in range(2))
     assert created == repeated
-    fragmented.post("/instances", 409, **body)
+    assert fragmented.post("/instances", 409, **body | {"name": "second"})["code"] == "conflict"
 
     assert fragmented.finish(created["task_id"])["reason"] == "instance large was placed on node n1"
 
@@ -390,7 +394,7 @@ def test_make_room_shows_the_moves_and_carries_them_out(fragmented: Cluster) -> 
     fragmented.carry_out(create["uuid"])
     assert_made_once(fragmented, created["uuid"])
     assert "make_room" not in fragmented.instance(created["uuid"]).request  # older daemons reject unknown fields
-    assert "no moves" in fragmented.post("/instances", 507, **body)["detail"]
+    assert "no moves" in fragmented.post("/instances", 507, **body | {"name": "second"})["detail"]
     assert len(instances.listing(fragmented.db, None, 9, name="large")) == 1
 
 
@@ -406,7 +410,7 @@ def test_a_backtest_has_the_create_that_made_room(fragmented: Cluster) -> None:
 
 def test_the_room_is_held_until_the_task_ends(fragmented: Cluster) -> None:
     small = {"cpus": 1, "memory_mb": 64, "placement": {"node": "n1"}}
-    older = fragmented.post("/instances", 202, **LARGE, wait_for_capacity_seconds=600)
+    older = fragmented.post("/instances", 202, **LARGE | {"name": "older"}, wait_for_capacity_seconds=600)
     created = fragmented.post("/instances", 202, **LARGE, make_room=True)
     fragmented.context.views.refresh()
 
@@ -459,7 +463,7 @@ def test_the_task_and_its_instance_end_together(fragmented: Cluster) -> None:
     fragmented.step(created["task_id"])
     assert "cancelled" in fragmented.instance(created["uuid"]).error
 
-    created = fragmented.post("/instances", 202, **LARGE, make_room=True)
+    created = fragmented.post("/instances", 202, **LARGE | {"name": "second"}, make_room=True)
     fragmented.api.delete(f"/instances/{created['uuid']}")
     assert fragmented.step(created["task_id"])["state"] == "cancelled"
 

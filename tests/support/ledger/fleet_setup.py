@@ -317,6 +317,11 @@ def execute(db: Database, statement: str, **binds: Any) -> int:
     return int(db.unit(lambda conn: Sql(statement).run(conn, binds).rowcount))
 
 
+def give_name(db: Database, uuid: str, name: str) -> None:
+    """Make a namesake, as an earlier release or a rebuild of the ledger can leave one."""
+    execute(db, "UPDATE instances SET name = :name WHERE uuid = :uuid", uuid=uuid, name=name)
+
+
 def rows(db: Database, statement: str, **binds: Any) -> list[dict[str, Any]]:
     with db.read() as conn:
         return [dict(row) for row in Sql(statement).run(conn, binds).mappings()]

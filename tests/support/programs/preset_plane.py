@@ -16,11 +16,17 @@ from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger.example_settings import state_example_settings
+from tests.support.ledger.fleet_setup import give_name
 from tests.support.programs.forking_plane import ForkingPlane
 from tests.support.scale.sizes import SOAK
 
 NO_CACHE: Final = {"SCHEDULER_CACHE_TIMEOUT": "0"}
 """Each process then sees a later change of a setting or of a network as soon as its request has returned."""
+
+
+def make_namesake(plane: LocalControlPlane, uuid: str, name: str) -> None:
+    with closing(Database(plane.database_url or f"sqlite:///{plane.state / 'fleet.db'}")) as db:
+        give_name(db, uuid, name)
 
 
 def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> LocalControlPlane:

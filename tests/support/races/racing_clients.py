@@ -80,7 +80,7 @@ class RacingClients:
         self._race_creates("quota", namespace=NAMESPACE_WITH_ONE_CPU)
 
     def _unique_name(self) -> None:
-        self._race_creates("unique name", name="only-one", unique_name=True)
+        self._race_creates("unique name", name="only-one")
 
     def _rack_rule(self) -> None:
         tags = {"group": uuid4().hex}

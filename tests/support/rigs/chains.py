@@ -72,7 +72,6 @@ class Guest:
 
 
 def stopped_guest(site: Outage, **fields) -> Guest:
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", "true")
     cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", "100000")
     site.context.configuration.forget()
     (uuid,) = site.fill(1, **fields)

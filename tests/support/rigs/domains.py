@@ -13,6 +13,7 @@ from fleet.agent.node.domain_reports import Comparison
 from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
@@ -39,7 +40,9 @@ def compare(rig: Rig, *names: str) -> None:
         Comparison(NodeScope(rig.db, rig.context), rig.drivers, list).compare([ids[name]])
 
 
-def running(rig: Rig, name: str = "web", **fields: Any) -> Domain:
+def running(rig: Rig, name: str | None = None, **fields: Any) -> Domain:
+    if name is None and instance_names.holder(rig.db, "system", "web") is None:
+        name = "web"
     made = rig.create(name, **ON_N1, **fields)
     rig.carry_out(made.operation_id)
     return next(domain for domain in rig.driver("n1").domains() if domain.uuid == made.uuid)

@@ -10,6 +10,7 @@ from fleet.agent.node.guests import GuestWatcher
 from fleet.agent.power.sleep import IdleWatcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import operations
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.model.capacity.resources import Amounts
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.lifecycle import OperationKind
@@ -59,7 +60,11 @@ def assert_stays(rig: Rig, uuid: str, node: str | None) -> None:
 
 
 def forked(rig: Rig, source: str) -> Created:
-    created = fork(rig.context, source, fork_request(rig.instance(source)))
+    """A further fork of the same source gets a name of its own."""
+    request = fork_request(rig.instance(source))
+    if instance_names.holder(rig.db, rig.instance(source).namespace, request.name):
+        request = fork_request(rig.instance(source), f"fork-{rig.context.new_uuid()}")
+    created = fork(rig.context, source, request)
     assert isinstance(created, Created), created
     return created
 

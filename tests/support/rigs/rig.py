@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import signal
@@ -83,6 +84,7 @@ class Rig:
         backend: str = "simulated",
         empty: bool = False,  # leaves the database without tables
     ) -> None:
+        self._names = itertools.chain(["i"], map("i-{}".format, itertools.count(2)))  # of creates that give none
         self.folder = folder
         self.instances_folder = folder / "instances"
         self.instances_folder.mkdir()
@@ -137,15 +139,16 @@ class Rig:
             self.context.configuration(),
         )
 
-    def create(self, name: str = "i", **fields: Any) -> Created:
+    def create(self, name: str | None = None, **fields: Any) -> Created:
         """Create an instance and wait until its wake-up is queued or lost."""
         created = self.accept(name, **fields)
         assert self.context.flush_wake_ups(WAIT_SECONDS_MAX), "the wake-up is still pending"
         return created
 
-    def accept(self, name: str = "i", **fields: Any) -> Created:
+    def accept(self, name: str | None = None, **fields: Any) -> Created:
         """Create an instance without waiting for its wake-up, as the API does."""
-        request = InstanceRequest.model_validate({"name": name, "cpus": 1, "memory_mb": 512, "disk_gb": 1, **fields})
+        body = {"name": name or next(self._names), "cpus": 1, "memory_mb": 512, "disk_gb": 1, **fields}
+        request = InstanceRequest.model_validate(body)
         created = create_instance(self.context, "system", request)
         assert isinstance(created, Created), created
         return created

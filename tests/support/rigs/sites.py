@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Iterator
 from dataclasses import replace
@@ -14,6 +15,7 @@ from fleet.agent.node.questions import answer_question
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.model.lifecycle import OperationKind
 from fleet.model.tasks.task import MoveState, Task, TaskState
 from fleet.services.base.context import Context
@@ -43,7 +45,9 @@ class DrainRig(Rig):
 
     def fill(self, count: int, **fields: Any) -> list[str]:
         self.schedule("cordoned", *OTHERS)
-        created = [self.create(f"i{number}", **fields) for number in range(count)]
+        names = (f"i{number}" for number in itertools.count())
+        free_names = (name for name in names if instance_names.holder(self.db, "system", name) is None)
+        created = [self.create(name, **fields) for name in itertools.islice(free_names, count)]
         for one in created:
             self.carry_out(one.operation_id)
         self.schedule("enabled", *OTHERS)

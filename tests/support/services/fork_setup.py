@@ -6,4 +6,4 @@ from fleet.model.request import InstanceRequest
 
 
 def body(**more: object) -> InstanceRequest:
-    return InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "name": "copy", **more})
+    return InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **more})

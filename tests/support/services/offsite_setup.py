@@ -11,7 +11,6 @@ import pytest
 
 from fleet.cli import app
 from fleet.config.shell_file import write_shell_file
-from fleet.ledger.records.control_plane import cluster_config
 from tests.provision import MARIADB_DUMP, RESTIC, required
 from tests.support.rigs.sites import Outage
 
@@ -83,8 +82,6 @@ def offsite(site, monkeypatch, capsys):
     }
     for name, value in (site.environment | own).items():
         monkeypatch.setenv(name, str(value))
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", "true")
-    site.context.configuration.forget()
     made = Offsite(site, capsys)
     made.configure()
     return made

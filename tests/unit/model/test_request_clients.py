@@ -66,7 +66,7 @@ class Client(NamedTuple):
 CLIENTS = {
     "the command line": Client("cli/commands/placement.py", command_line, ["metadata"]),  # `--file` has it
     "a request file": Client("cli/instances/request_file.py", request_files),
-    "the web console": Client("web/views/create.js", web_console),
+    "the web console": Client("web/views/create.js", web_console, ["unique_name"]),
     "the Python client": Client("client/instances.py", lambda: {"name", *InstanceFields.__annotations__}),
     # The provider manages guests, and an external instance has none.
     "Terraform": Client(

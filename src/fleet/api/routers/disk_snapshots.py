@@ -212,7 +212,6 @@ def find_snapshot(ctx: Context, caller: Caller, reference: str, namespace: str |
     scope = _scope(ctx, caller, namespace)
     if scope is None and disk_snapshots.get(db, reference) is None:
         named = matches(
-            ctx,
             "snapshot",
             None,
             lambda owner: disk_snapshots.listing(db, owner, catalogue.SAME_NAME_SHOWN_MAX, name=reference),
@@ -229,8 +228,8 @@ def _instances_meant(ctx: Context, caller: Caller, reference: UUID | str, scope:
     if scope is None:
         with suppress(NoSuch):
             return _instances_meant(ctx, caller, reference, caller.namespace)
-    is_strict = scope is None and ctx.configuration().strict_names
-    deleted = [] if is_strict else disk_snapshots.deleted_instances(ctx.database, scope, reference)
+        return [resolve_instance(ctx, caller, reference)]  # its refusal names the tenants that have this name
+    deleted = disk_snapshots.deleted_instances(ctx.database, scope, reference)
     try:
         return [resolve_instance(ctx, caller, reference, scope), *deleted]
     except NoSuch:

@@ -19,7 +19,7 @@ from fleet.cli.commands import ledger_upgrade
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion.completion import instance_option, node_option
-from fleet.cli.instances.data_loss import Yes
+from fleet.cli.instances.data_loss import Yes, must_ask
 from fleet.cli.instances.names import is_uuid
 from fleet.cli.ledger_access import open_database, operator
 from fleet.cli.monitoring.audit_text import AuditOptions, print_audit
@@ -27,7 +27,7 @@ from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
 from fleet.cli.parsing.flags import CommandGroup
 from fleet.cli.printing.output import Output, console, note, warn
-from fleet.cli.printing.question import confirm_loss, has_terminal
+from fleet.cli.printing.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
@@ -63,7 +63,6 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
     with open_database(config) as database:
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
-        time.sleep(cluster_config.settle_seconds(database, entry))
         cli.output.record(cluster_config.shown(entry))
         for warning in cluster_config.warnings_after(database, entry):
             warn(warning)
@@ -323,7 +322,7 @@ def audit_domains(
                 domain_repairs.release_charge(context, one, operator())
                 done = {"result": "released"}
             else:
-                if not yes and has_terminal() and context.configuration().confirm_data_loss:
+                if must_ask(yes=yes):
                     loss = f"this deletes domain {one.name} on node {one.node.name}, and the disks that only it uses"
                     confirm_loss(loss, "Delete it?")
                 clean = domain_repairs.delete_domain(context, found, one, operator())

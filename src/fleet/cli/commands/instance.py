@@ -24,7 +24,6 @@ from fleet.cli.console.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.instances.data_loss import Yes, confirm_deletes, confirm_fewer_snapshots, must_ask
 from fleet.cli.instances.group_create import GroupOptions, create_group, preview_group
 from fleet.cli.instances.instance_text import print_instance, print_login, print_screen, warn_if_moved_to_simulated
-from fleet.cli.instances.name_notes import namesake_warnings
 from fleet.cli.instances.names import instance_path, resolve_instance, resolve_source
 from fleet.cli.instances.pending import follow_pending, follow_room
 from fleet.cli.instances.resize_text import describe_planned_resize, describe_resize, target_size
@@ -42,7 +41,7 @@ from fleet.cli.parsing.durations import duration_option
 from fleet.cli.parsing.flags import CommandGroup
 from fleet.cli.parsing.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute, warn_of_little_memory
 from fleet.cli.printing.output import note, warn
-from fleet.cli.printing.question import agrees, has_terminal
+from fleet.cli.printing.question import agrees
 from fleet.cli.printing.refusal_text import REFUSALS, room_lines
 from fleet.cli.session import CliContext
 from fleet.client import ApiError, ClientError, UnexpectedResponse
@@ -56,7 +55,6 @@ if TYPE_CHECKING:
 app = CommandGroup()
 app.add_typer(cdrom_commands, name="cdrom", help="Insert and eject the CD-ROMs of an instance.")
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
-POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
 \b
@@ -114,7 +112,7 @@ def create(
     dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
     exit_code: ExitCode = False,
     make_room: Annotated[bool, Option("--make-room", help="Move other instances if it needs room (admin)")] = False,
-    unique_name: Annotated[bool, Option("--unique-name", help="Refuse a name that the namespace has already")] = False,
+    unique_name: Annotated[bool, Option("--unique-name", hidden=True)] = False,  # for scripts; names are unique
 ) -> None:
     """Create an instance on the best node with enough capacity."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
@@ -127,8 +125,6 @@ def create(
         if body.get("stopped"):
             raise Misused("--wait-for-address cannot be combined with --stopped: the guest does not boot")
         waiting = replace(waiting, wait=True)
-    if unique_name:
-        body["unique_name"] = True
     if body.get("snapshot") or body.get("cdroms"):
         waiting = waiting.for_a_disk()
     placement = body.get("placement")
@@ -154,7 +150,6 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
             with contextlib.suppress(ClientError, KeyError):
                 refusal.problem["make_room"] = cli.api.request("POST", "/placements/explain", body)["make_room"]
         raise
-    _add_namesakes(cli, created, body)
     _warn(cli, created)
     first_node = created["node"]
     if created.get("task_id"):
@@ -199,8 +194,8 @@ def update(
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
     keep = body.get("snapshot_keep")
-    path = instance_path(cli, instance, question="Let its older snapshots go?" if keep and not yes else None)
-    if keep and not dry_run and must_ask(cli, yes=yes):
+    path = instance_path(cli, instance)
+    if keep and not dry_run and must_ask(yes=yes):
         found = cli.api.get(path)
         if keep < found["snapshot_keep"]:
             confirm_fewer_snapshots(qualified(found["namespace"], found["name"]), keep)
@@ -259,14 +254,13 @@ def delete(
     tagged = tags.select(cli, has_names=bool(instances), with_deleting=True)
     if tagged and not yes:
         confirm_delete(tagged)
-    asks = not tagged and must_ask(cli, yes=yes)
+    asks = not tagged and must_ask(yes=yes)
     _change(
         cli,
         instances or tagged,
         waiting,
         "?delete_disks=true" if delete_disks else "",
         method="DELETE",
-        question=None if yes else "Delete it with its disks?",
         confirm=partial(confirm_deletes, cli, with_adopted_disks=delete_disks) if asks else None,
     )
 
@@ -282,7 +276,6 @@ def adopt(
     """Take over a guest that fleet did not create, without interrupting it (admin only)."""
     body = {"domain": domain, "name": name, "namespace": namespace}
     adopted = cli.api.request("POST", f"/nodes/{segment(node)}/adopt", body)
-    _add_namesakes(cli, adopted, {"name": adopted["name"], "namespace": namespace})
     _warn(cli, adopted)
     cli.output.record(adopted)
 
@@ -319,7 +312,7 @@ def stop(
     """Shut instances down, and cut the power after their shutdown timeout. They keep their capacity and disks."""
     body = without_none(force=force or None, shutdown_seconds=shutdown_timeout)
     tagged = tags.select(cli, has_names=bool(instances))
-    _change(cli, instances or tagged, waiting, "/stop", body or None, question=POWER_CUT if force else None)
+    _change(cli, instances or tagged, waiting, "/stop", body or None)
 
 
 @app.command()
@@ -330,7 +323,7 @@ def reboot(
     hard: Annotated[bool, Option("--hard", help="Power off immediately, then start; unsaved data is lost")] = False,
 ) -> None:
     """Restart running instances. A guest that does not shut down within its shutdown timeout is reset."""
-    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None, question=POWER_CUT if hard else None)
+    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None)
 
 
 @app.command()
@@ -366,10 +359,10 @@ def restore(
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
     resolved = resolve_instance(cli, instance)
     snapshot = resolve_source(cli, snapshot)
-    if not yes and has_terminal():
+    if must_ask(yes=yes):
         target = cli.api.instances.get(resolved)
         resolved = target.uuid
-        snapshot = _confirmed_snapshot(cli, instance, target, snapshot, disk)
+        snapshot = _confirmed_snapshot(cli, target, snapshot, disk)
     body = {"snapshot": snapshot, "disks": disk or None}
     try:
         _change(cli, [resolved], waiting.for_a_disk(), "/restore", body)
@@ -382,25 +375,15 @@ app.command()(recreate)
 app.command("import", epilog=IMPORT_EXAMPLES)(import_instance)
 
 
-def _confirmed_snapshot(
-    cli: CliContext, typed: str, target: "InstanceRecord", snapshot: str, disks: list[str] | None
-) -> str:
-    """Ask once for the snapshot of another instance, a bare name of another namespace, or CONFIRM_DATA_LOSS.
-
-    Return the snapshot's uuid, because its name may pass to another snapshot meanwhile.
-    """
+def _confirmed_snapshot(cli: CliContext, target: "InstanceRecord", snapshot: str, disks: list[str] | None) -> str:
+    """Return the snapshot's uuid, because its name may pass to another snapshot while the user thinks."""
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
     full_name = qualified(target.namespace, target.name)
+    hint = ""
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
         hint = f"its own snapshots: fleet snapshot list --instance {full_name}"
-    elif must_ask(cli, yes=False):
-        hint = ""
-    elif typed == target.name and target.namespace != cli.namespace:
-        hint = f"with the name {full_name}, fleet does not ask"
-    else:
-        return found.uuid
     which = ", ".join(disks) if disks else "that the snapshot holds"
     if not agrees(f"{full_name} will lose all data on the disks {which}. Replace them?"):
         raise Misused("nothing was changed", hint)
@@ -498,8 +481,7 @@ def resize(
         raise Misused(
             "missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G, or --resource licence=2"
         )
-    may_lose_devices = options.resource and not dry_run
-    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if may_lose_devices else None)
+    path = instance_path(cli, instance)
     resources = resized_resources(options.resource, lambda: cli.api.get(path))
     size = absolute(size, lambda: target_size(cli.api.get(path)))
     warn_of_little_memory(size["memory_mb"])
@@ -546,7 +528,6 @@ def fork(
         cli.api.fetch_remedies(refusal)
         raise
     copy = cli.api.get(f"/instances/{created['uuid']}")
-    _add_namesakes(cli, created, copy)
     _warn(cli, created)
     if waiting.wait:
         copy = wait_for(cli, instance, created, waiting.for_a_disk())
@@ -554,15 +535,9 @@ def fork(
     print_login(cli, copy, is_booting=True)
 
 
-def _add_namesakes(cli: CliContext, answer: dict[str, Any], instance: Mapping[str, Any]) -> None:
-    namespace = instance.get("namespace") or cli.namespace
-    if warnings := namesake_warnings(cli, namespace, instance.get("name"), answer.get("uuid")):
-        answer["warnings"] = [*answer.get("warnings", ()), *warnings]
-
-
 def _preview_create(cli: CliContext, body: dict[str, Any], *, exit_code: bool) -> None:
-    explanation = cli.api.request("POST", "/placements/explain", body)
-    _add_namesakes(cli, explanation, body)
+    question = body | {"unique_name": True} if "name" in body else body
+    explanation = cli.api.request("POST", "/placements/explain", question)
     room = explanation.get("make_room") if body.get("make_room") else None
     if room and cli.output.is_human:
         _warn(cli, explanation)
@@ -607,7 +582,6 @@ def _change(
     body: Any = None,
     *,
     method: str = "POST",
-    question: str | None = None,
     confirm: Callable[[list[dict[str, Any]]], None] | None = None,
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others. `confirm` gets all that were found."""
@@ -619,7 +593,7 @@ def _change(
     errors: dict[str, Failure] = {}
     for name in names:  # all questions come before the first change
         try:
-            path = instance_path(cli, tagged[name]["uuid"] if tagged else name, question=question)
+            path = instance_path(cli, tagged[name]["uuid"] if tagged else name)
             if confirm is not None:  # the name may pass to another instance while the user thinks
                 found.append(cli.api.get(path))
                 path = f"/instances/{found[-1]['uuid']}"

@@ -17,7 +17,7 @@ from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.task import Wait, report
 from fleet.cli.completion import completion
 from fleet.cli.instances.data_loss import Yes, must_ask
-from fleet.cli.instances.names import announce_foreign, resolve_instance, resolve_source
+from fleet.cli.instances.names import resolve_instance, resolve_source
 from fleet.cli.monitoring.event_text import EventOptions, show_events
 from fleet.cli.nodes import node_scope
 from fleet.cli.nodes.hardware_text import print_hardware
@@ -416,12 +416,11 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
         deadline_seconds=options.deadline,
     )
     if options.snapshot:
-        question = None if options.dry_run or yes else "Give it the disks of that snapshot?"
         body["snapshots"] = {
-            _instance_on(cli, name, instance, question): resolve_source(cli, snapshot)
+            _instance_on(cli, instance): resolve_source(cli, snapshot)
             for instance, snapshot in _chosen_snapshots(options.snapshot).items()
         }
-    if options.losses and not options.dry_run and must_ask(cli, yes=yes):
+    if options.losses and not options.dry_run and must_ask(yes=yes):
         loss = f"on node {name}, {'; '.join(options.losses)}. --dry-run lists the instances"
         confirm_loss(loss, "Evacuate it?")
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
@@ -442,14 +441,9 @@ def _fenced_command(name: str, options: EvacuateOptions, *, wait: bool) -> str:
     return shlex.join(words)
 
 
-def _instance_on(cli: CliContext, node: str, reference: str, question: str | None) -> str:
+def _instance_on(cli: CliContext, reference: str) -> str:
     """The API looks a bare name up among the instances of the node."""
-    if "/" in reference:
-        return resolve_instance(cli, reference)
-    named = cli.api.get_all("/instances", limit=2, node=node, name=reference)
-    if len(named) == 1:
-        announce_foreign(cli, "instance", named[0], question)
-    return reference
+    return resolve_instance(cli, reference) if "/" in reference else reference
 
 
 def _chosen_snapshots(pairs: list[str]) -> dict[str, str]:

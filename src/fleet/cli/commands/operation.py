@@ -67,7 +67,7 @@ def show(cli: CliContext, uuid: Uuid) -> None:
 def retry(cli: CliContext, uuid: Uuid, yes: Yes = False) -> None:
     """Retry a failed operation, except a resize, a fork, a migration or an evacuation."""
     path = f"/operations/{uuid_segment(uuid, 'operation')}"
-    if must_ask(cli, yes=yes):
+    if must_ask(yes=yes):
         operation = cli.api.get(path)
         if operation["kind"] == OperationKind.DELETE:
             confirm_deletes(cli, [cli.api.get(f"/instances/{operation['instance_uuid']}")], with_adopted_disks=True)

@@ -163,9 +163,8 @@ def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None, yes
 
     Files that later snapshots build on stay in the store, and count against the limits.
     """
-    asks = must_ask(cli, yes=yes)
-    found = find_snapshot(cli, snapshot, namespace, question=None if yes or asks else "Delete it?")
-    if asks:
+    found = find_snapshot(cli, snapshot, namespace)
+    if must_ask(yes=yes):
         confirm_loss(f"this destroys snapshot {qualified(found['namespace'], found['name'])}", "Delete it?")
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:

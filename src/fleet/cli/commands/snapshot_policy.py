@@ -49,7 +49,7 @@ def set_policy(
         raise Misused("missing: something to set", "for example --every 24h --keep 7 --window 01:00-05:00")
     if window == ANY_TIME:
         body["window"] = None
-    if keep and must_ask(cli, yes=yes):
+    if keep and must_ask(yes=yes):
         with suppress(NotFound):  # no policy has taken snapshots yet
             if keep < cli.api.get("/snapshot-policy", namespace=namespace)["keep"]:
                 confirm_fewer_snapshots("each instance under this policy", keep)

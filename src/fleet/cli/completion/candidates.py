@@ -16,12 +16,15 @@ def names(path: str, incomplete: str, **access: Any) -> list[str]:
     from fleet.client import ClientError
     from fleet.client.session import Session
 
-    form = "{namespace}/{name}" if path in NAMESPACED and "/" in incomplete else "{name}"
     with (
         suppress(ClientError),
         Session.from_env(cache_token=True, timeout=TIMEOUT_SECONDS, retries=False, **access) as session,
     ):
-        return sorted({form.format_map(item) for item in session.iterate(path, limit=ITEMS_MAX)})
+        found = set()
+        for item in session.iterate(path, limit=ITEMS_MAX):
+            is_qualified = path in NAMESPACED and ("/" in incomplete or item["namespace"] != session.namespace)
+            found.add(f"{item['namespace']}/{item['name']}" if is_qualified else item["name"])
+        return sorted(found)
     return []
 
 

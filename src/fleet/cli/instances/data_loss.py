@@ -1,4 +1,4 @@
-"""The questions that the cluster's CONFIRM_DATA_LOSS adds to commands. A script is never asked."""
+"""The questions before a command destroys disks or snapshots. A script is never asked."""
 
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
@@ -14,10 +14,8 @@ from fleet.names import qualified
 Yes = Annotated[bool, Option("--yes", help="Do not ask before data is lost")]
 
 
-def must_ask(cli: CliContext, *, yes: bool) -> bool:
-    if yes or not question.has_terminal():
-        return False
-    return bool(cli.api.get("/client-settings")["confirm_data_loss"])
+def must_ask(*, yes: bool) -> bool:
+    return not yes and question.has_terminal()
 
 
 def confirm_deletes(cli: CliContext, instances: Sequence[Mapping[str, Any]], *, with_adopted_disks: bool) -> None:

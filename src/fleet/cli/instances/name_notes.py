@@ -1,7 +1,7 @@
 """Notes on a name that is valid, but probably not what the user wants. A failed look-up never fails the command."""
 
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from fleet.cli.printing.output import note
 from fleet.cli.session import CliContext
@@ -40,20 +40,3 @@ def namespace_suggestion(cli: CliContext, namespace: str) -> str:
         except NotFound as refusal:
             return did_you_mean(refusal.problem.get("nearest", []))
     return ""
-
-
-def namesake_warnings(cli: CliContext, namespace: str, name: str | None, uuid: str | None = None) -> list[str]:
-    """Warn if another instance of the namespace than `uuid` has the name.
-
-    The API does not check this: it takes uuids, and a further read would slow every create down.
-    """
-    found: list[Any] = []
-    if name is not None:
-        with suppress(ClientError):
-            found = cli.api.get_all("/instances", limit=2, name=name, namespace=namespace)
-    other = next((instance for instance in found if instance["uuid"] != uuid), None)
-    if other is None:
-        return []
-    owner = "" if other["namespace"] == cli.namespace else f" of namespace {other['namespace']}"
-    warning = f"instance {other['uuid']}{owner} is called {name} too, so commands need a uuid in place of that name"
-    return [f"{warning}; to rename this one: fleet instance update {uuid} --name NAME" if uuid else warning]

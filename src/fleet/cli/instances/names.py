@@ -1,22 +1,19 @@
 """What an instance or a snapshot on the command line stands for.
 
-| reference        | means                                                                                 |
-|------------------|---------------------------------------------------------------------------------------|
-| a uuid           | that object                                                                           |
-| a short id       | likewise, unless it is a name (`model/base/short_ids.py`)                             |
-| `NAMESPACE/NAME` | the object of that name in that namespace                                             |
-| a bare name      | the caller's own object; else, for the admin, another namespace's, which is announced |
+| reference        | means                                                     |
+|------------------|-----------------------------------------------------------|
+| a uuid           | that object                                               |
+| a short id       | likewise, unless it is a name (`model/base/short_ids.py`) |
+| `NAMESPACE/NAME` | the object of that name in that namespace                 |
+| a bare name      | the object of that name in the caller's own namespace     |
 
-The API decides what a bare name means. A command goes on with the uuid, because the name may pass to another object.
+The admin's commands go on with the uuid, because the name may pass to another object.
 """
 
-from collections.abc import Mapping
 from typing import Any
 from uuid import UUID
 
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.printing.output import note
-from fleet.cli.printing.question import agrees, has_terminal
 from fleet.cli.printing.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
 from fleet.client.routes import segment
@@ -36,8 +33,8 @@ def split(reference: str, namespace: str | None = None) -> tuple[str | None, str
     return owner, name
 
 
-def resolve_instance(cli: CliContext, reference: str, *, question: str | None = None) -> str:
-    """Return what to send to the API. A command that destroys data gives a `question`, such as "Delete it?"."""
+def resolve_instance(cli: CliContext, reference: str) -> str:
+    """Return what to send to the API."""
     namespace, name = split(reference)
     if not is_label(name):
         raise Misused(f"{reference!r} is neither a uuid nor a name", "`fleet instance list` shows them")
@@ -53,22 +50,16 @@ def resolve_instance(cli: CliContext, reference: str, *, question: str | None = 
         return instance.uuid
     if cli.namespace != SYSTEM or is_uuid(name):
         return name
-    found = cli.api.get(f"/instances/{name}")
-    if found["name"] == name:
-        announce_foreign(cli, "instance", found, question)
-    return str(found["uuid"])
+    return str(cli.api.get(f"/instances/{name}")["uuid"])
 
 
-def instance_path(cli: CliContext, reference: str, *, question: str | None = None) -> str:
-    return f"/instances/{resolve_instance(cli, reference, question=question)}"
+def instance_path(cli: CliContext, reference: str) -> str:
+    return f"/instances/{resolve_instance(cli, reference)}"
 
 
-def find_snapshot(cli: CliContext, reference: str, namespace: str | None, *, question: str | None = None) -> Any:
+def find_snapshot(cli: CliContext, reference: str, namespace: str | None) -> Any:
     namespace, name = split(reference, namespace)
-    found = cli.api.get(f"/snapshots/{segment(name)}", namespace=namespace)
-    if namespace is None and found["name"] == name:
-        announce_foreign(cli, "snapshot", found, question)
-    return found
+    return cli.api.get(f"/snapshots/{segment(name)}", namespace=namespace)
 
 
 def resolve_source(cli: CliContext, reference: str) -> str:
@@ -79,15 +70,6 @@ def resolve_source(cli: CliContext, reference: str) -> str:
 def name_as_typed(cli: CliContext, namespace: str, name: str) -> str:
     """Return how the caller writes this name. It saves a narrow table the column of namespaces."""
     return name if namespace == cli.namespace else f"{namespace}/{name}"
-
-
-def announce_foreign(cli: CliContext, kind: str, found: Mapping[str, Any], question: str | None) -> None:
-    if found["namespace"] == cli.namespace:
-        return
-    full_name = f"{found['namespace']}/{found['name']}"
-    note(f"{found['name']} means {full_name}, the {kind} of namespace {found['namespace']}")
-    if question is not None and has_terminal() and not agrees(question):
-        raise Misused("nothing was changed", f"with the name {full_name}, fleet does not ask")
 
 
 def is_uuid(text: str) -> bool:

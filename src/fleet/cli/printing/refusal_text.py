@@ -107,8 +107,6 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     elif code == "ambiguous_name":
         line = "{uuid} is {state} on {node}, in namespace {namespace}"
         hints = [line.format_map(instance) for instance in document["instances"]]
-        if len({instance["namespace"] for instance in document["instances"]}) > 1:
-            hints.append("To choose a namespace, write NAMESPACE/NAME")
     elif code == "conflict" and "instances" in document:
         hints = [f"List them: fleet instance list --{kind} {name}" for kind, name in names.items()]
     elif code == "conflict" and "namespace" in names and path.endswith("/keys") and body:

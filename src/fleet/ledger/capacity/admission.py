@@ -7,7 +7,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
     3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
-    4. idempotency key; then the namespace, for an identity or a unique name; then networks, by name, and addresses
+    4. idempotency key; then the namespace, for an identity or a name; then networks, by name, and addresses
     5. charges, instances, operations
     6. quotas, by name    guard: what grows (`quotas/quota_guard.py`)
        claims, by uuid    guard: only under hard enforcement; then their limits on resources
@@ -70,6 +70,7 @@ from fleet.ledger.records.requests import idempotency
 from fleet.model.capacity.admission import Admitted, Busy, Refused, Stage
 from fleet.model.capacity.resources import Amounts
 from fleet.model.capacity.supply import Need
+from fleet.model.errors import NameTaken
 from fleet.model.hardware.hardware import options_of
 from fleet.model.lifecycle import Origin
 from fleet.model.networks.address_dependencies import floating_addresses
@@ -217,11 +218,12 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     # Step 4
     if plan.key is not None:
         idempotency.keep(conn, *plan.key)
-    admission = _with_name_and_addresses(conn, plan, admission)
+    batch = Batch(conn)
+    admission = _with_name_and_addresses(batch, plan, admission)
 
     # Steps 5 to 7
     payment = (
-        _add_charge(conn, admission) if isinstance(growth, AddCharge) else _change_charge(conn, admission, refunds)
+        _add_charge(batch, admission) if isinstance(growth, AddCharge) else _change_charge(conn, admission, refunds)
     )
     refunds.finish()
     if plan.guards is not None and not node.has_row:
@@ -230,16 +232,20 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     return {admission: payment}
 
 
-def _with_name_and_addresses(conn: Connection, plan: Plan, admission: Admission) -> Admission:
+def _with_name_and_addresses(batch: Batch, plan: Plan, admission: Admission) -> Admission:
+    """For a new instance, this may leave the lock of its namespace in the batch."""
+    conn = batch.connection
     # A rebuild of the ledger records a guest that has its identity and its addresses already.
     new = plan.instance if plan.instance is not None and plan.instance.origin is Origin.CREATED else None
     if new is not None and plan.takeover is not None:
         takeovers.set_aside(conn, plan.takeover, new)
     elif new is not None and new.request.identity is not None:
         identities.reserve(conn, new)
-    if plan.instance is not None and plan.instance.request.unique_name:  # an adoption can ask for that too
-        instance_names.reserve(conn, plan.instance.namespace, plan.instance.request.name)
-    (admission,) = _with_addresses(Batch(conn), [admission])
+    if plan.instance is not None:
+        instance_names.lock_namespaces(batch, [plan.instance])
+    (admission,) = _with_addresses(batch, [admission])
+    if new is not None and new.request.fixed_addresses:  # the namespace is locked before them
+        batch.send()
     if new is not None:
         original = plan.takeover.uuid if plan.takeover else None
         addresses.reserve(conn, new.uuid, addresses.named_by(new.request), original)
@@ -293,10 +299,14 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan], *, is_group: bool) -> d
         elif admission.plan.key is not None:
             idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
     new_instances = [admission.plan.instance for admission in admitted if admission.plan.instance is not None]
-    if not instance_names.reserve_all(batch, new_instances):
+    if instance_names.repeats_a_name(new_instances):
         raise Rollback(Outdated("name"))
+    instance_names.lock_namespaces(batch, new_instances)
     admitted = _with_addresses(batch, admitted)
-    paid = _write_creates(batch, admitted)
+    try:
+        paid = _write_creates(batch, admitted)
+    except NameTaken:  # this concerns one of the creates
+        raise Rollback(Outdated("name")) from None
     totals.apply(conn)
     return paid
 
@@ -428,12 +438,13 @@ def _with_addresses(batch: Batch, admitted: Sequence[Admission]) -> list[Admissi
     ]
 
 
-def _add_charge(conn: Connection, admission: Admission) -> Payment:
+def _add_charge(batch: Batch, admission: Admission) -> Payment:
     """Steps 5 to 7 for the first charge of an instance."""
     try:
-        return _write_creates(Batch(conn), [admission])[admission]
+        return _write_creates(batch, [admission])[admission]
     except DBAPIError as error:
-        if classify(error) is Trouble.DUPLICATE and charges.of_instance(conn, admission.growth.instance_uuid):
+        is_duplicate = classify(error) is Trouble.DUPLICATE
+        if is_duplicate and charges.of_instance(batch.connection, admission.growth.instance_uuid):
             raise ChargeConflict from error
         raise
 

@@ -318,6 +318,7 @@ class NewInstance:
     disk_ids: DiskIds | None = None
     revision: int = 0
     cdrom_ids: Mapping[int, str] = field(default_factory=dict)  # of the images in its drives, by drive
+    needs_free_name: bool = False  # see `instance_queries/instance_names.py`
 
     @property
     def cdrom_holds(self) -> list[cdroms.Hold]:

@@ -41,6 +41,13 @@ DOCUMENT_DEFAULTS = {
     "DEFAULT_RESTART": "no",
     "SHOW_NODES_TO_TENANTS": "true",
 }
+# stored(0.5.0): its decisions, documents and inventories name these switches
+REMOVED_KEYS = {
+    "CONFIRM_DATA_LOSS": "commands on a terminal always ask before they destroy data",
+    "INCREMENTAL_SNAPSHOTS": "snapshots always store only what has changed",
+    "STRICT_NAMES": "a name without NAMESPACE/ never means a tenant's instance or snapshot",
+    "UNIQUE_NAMES": "a new name must always be free in its namespace",
+}
 STRATEGY_PATTERN = r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 STRATEGY_SYNTAX = "1 to 63 lower-case letters, digits, '_' and '-', with a letter or digit at both ends"
 
@@ -104,9 +111,6 @@ class ClusterConfig(ReservationKeys):
     )
     snapshot_rate_mb: int = key(
         "100", whole(0, 100_000), "MiB of data per second that a scheduled snapshot reads from its disks; 0: no limit"
-    )
-    incremental_snapshots: bool = key(
-        "false", FLAG, "a snapshot stores only the blocks that have changed since the disk's last one"
     )
     snapshot_verify_rate_mb: int = key(
         "50", whole(1, 100_000), "MiB per second at which the files of snapshots are read to verify them"
@@ -172,11 +176,6 @@ class ClusterConfig(ReservationKeys):
         "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
     )
     show_nodes_to_tenants: bool = key("false", FLAG, "show tenants the names and figures of nodes in explanations")
-    strict_names: bool = key(
-        "false", FLAG, "a name that the admin gives without NAMESPACE/ never matches a tenant's instance or snapshot"
-    )
-    unique_names: bool = key("false", FLAG, "refuse to give an instance a name that its namespace has already")
-    confirm_data_loss: bool = key("false", FLAG, "on a terminal, commands ask before they destroy disks or snapshots")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
     usage_retention_days: int | str = key(
         "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"
@@ -225,7 +224,7 @@ class ClusterConfig(ReservationKeys):
                     parsed[known.name.lower()] = known.parse(text)
                 except ConfigError as error:
                     problems += error.problems
-            elif not ignore_unknown:
+            elif not ignore_unknown and canonical_name(name) not in REMOVED_KEYS:
                 problems.append(_unknown(name, VIEW_KEYS))
         if problems:
             raise ConfigError(problems)
@@ -257,6 +256,8 @@ def cluster_key(name: str) -> ConfigKey:
     name = canonical_name(name.strip().upper())
     if name in CLUSTER_KEYS:
         return CLUSTER_KEYS[name]
+    if name in REMOVED_KEYS:
+        raise ConfigError([ConfigProblem(name, f"no longer exists, because {REMOVED_KEYS[name]}")])
     if name not in MACHINE_KEYS:
         raise ConfigError([_unknown(name, CLUSTER_KEYS)])
     reason = {

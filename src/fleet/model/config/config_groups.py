@@ -48,17 +48,11 @@ CLUSTER_GROUPS: Final = (
         title="Snapshots",
         explanation="How much space and disk bandwidth the guests' backups may take.",
         keys=(
-            "INCREMENTAL_SNAPSHOTS",
             "SNAPSHOT_GB_MAX",
             "SNAPSHOT_SHARE_PERCENT",
             "SNAPSHOT_RATE_MB",
             "SNAPSHOT_VERIFY_RATE_MB",
         ),
-    ),
-    ConfigGroup(
-        title="Guards",
-        explanation="Protection from a command that is given by mistake, or to the wrong guest.",
-        keys=("CONFIRM_DATA_LOSS", "UNIQUE_NAMES", "STRICT_NAMES"),
     ),
     ConfigGroup(
         title="Tenants",

@@ -1,11 +1,10 @@
-"""Which namespace a bare name of an instance or a snapshot leads to."""
+"""A bare name of an instance or a snapshot stays in the caller's namespace, also for the admin."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
 from fleet.model.errors import NotFound
 from fleet.names import SYSTEM, qualified
-from fleet.services.base.context import Context
 
 
 class Named(Protocol):
@@ -19,7 +18,7 @@ class Named(Protocol):
 N = TypeVar("N", bound=Named)
 
 
-def matches(ctx: Context, kind: str, scope: str | None, search: Callable[[str | None], Sequence[N]]) -> Sequence[N]:
+def matches(kind: str, scope: str | None, search: Callable[[str | None], Sequence[N]]) -> Sequence[N]:
     """`search` lists what has the name in a namespace, or in all for None. A `scope` of None is the admin's."""
     if scope is not None:  # a node's scope is the empty name, which matches no namespace
         return search(scope)
@@ -27,8 +26,8 @@ def matches(ctx: Context, kind: str, scope: str | None, search: Callable[[str | 
     if own:
         return own
     foreign = search(None)
-    if foreign and ctx.configuration().strict_names:
+    if foreign:
         full_names = sorted({qualified(found.namespace, found.name) for found in foreign})
-        problem = f"namespace {SYSTEM} has no {kind} {foreign[0].name}; with STRICT_NAMES, others need NAMESPACE/NAME"
+        problem = f"namespace {SYSTEM} has no {kind} {foreign[0].name}; a tenant's needs NAMESPACE/NAME or its uuid"
         raise NotFound(problem, missing=kind, nearest=full_names)
-    return foreign
+    return []

@@ -59,19 +59,17 @@ def adopt(
     if not is_name(name):
         problem = f"the domain's name {name!r} cannot name an instance; give another with --name"
         raise InvalidRequest(problem, errors=[{"field": "name", "message": problem}])
-    unique_name = ctx.configuration().unique_names
-    if unique_name:  # before the node marks the domain; the ledger checks again under its lock
-        try:
-            instance_names.require_free(ctx.database, namespace, name)
-        except NameTaken as error:
-            remedy = f"give another: fleet instance adopt {node.name} {domain.uuid} --name NAME"
-            raise NameTaken(f"{error.detail}; {remedy}", **error.extra) from None
+    try:  # before the node marks the domain; the ledger checks again under its lock
+        instance_names.require_free(ctx.database, namespace, name)
+    except NameTaken as error:
+        remedy = f"give another: fleet instance adopt {node.name} {domain.uuid} --name NAME"
+        raise NameTaken(f"{error.detail}; {remedy}", **error.extra) from None
     was_foreign = not domain.owned
     if was_foreign:
         metadata = {"uuid": domain.uuid, "name": name, "namespace": namespace}
         domain = _named(ask_whole_domains(ctx, node.node_id, node.name, adopt=metadata), domain.uuid, node)
     named = replace(domain, name=name)
-    return record_instance(ctx, node, named, namespace, by, was_foreign=was_foreign, unique_name=unique_name)
+    return record_instance(ctx, node, named, namespace, by, was_foreign=was_foreign, needs_free_name=True)
 
 
 def _named(domains: list[Domain], wanted: str, node: NodeView) -> Domain:
@@ -128,7 +126,7 @@ def record_instance(
     by: str,
     *,
     was_foreign: bool = False,
-    unique_name: bool = False,
+    needs_free_name: bool = False,
 ) -> InstanceView:
     """Write the instance and the charge of a domain that is marked as fleet's."""
     db = ctx.database
@@ -139,7 +137,7 @@ def record_instance(
     gpu_uuids = domain.gpu_uuids or tuple(passed)
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
-    body = {**size, **domain.request, "name": domain.name, "namespace": namespace, "unique_name": unique_name}
+    body = {**size, **domain.request, "name": domain.name, "namespace": namespace}
     body["pool"] = domain.pool
     body["data_disks"] = as_stored(found_disks.of_domain(domain))  # the record can be ahead of the domain, or behind it
     request = PlacementRequest.model_validate(found_hardware.with_hardware(body, domain.hardware))
@@ -167,6 +165,7 @@ def record_instance(
             guest=_facts_of(domain),
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
             cdrom_ids=cdroms.ids_named(db, request.cdroms),
+            needs_free_name=needs_free_name,
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -21,8 +21,6 @@ def choose_parents(ctx: Context, store: DiskSnapshotStore, snapshot: DiskSnapsho
     """
     db = ctx.database
     links = {disk.name: Link() for disk in snapshot.disks}
-    if not ctx.configuration().incremental_snapshots:
-        return links
     stored = disk_snapshots.stored_of(db, snapshot.instance_uuid)
     for name in links:
         parent = next(_earlier_copies(stored, snapshot, name), None)

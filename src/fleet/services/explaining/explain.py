@@ -12,7 +12,7 @@ from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.model import custom_resources
 from fleet.model.capacity.admission import Stage
 from fleet.model.capacity.resources import Amounts
-from fleet.model.errors import Conflict, FleetError, NeedsStop, RangeFull
+from fleet.model.errors import Conflict, FleetError, NameTaken, NeedsStop, RangeFull
 from fleet.model.instances.guest_warnings import guest_warnings
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import DEFAULT_NAME, InstanceRequest, PlacementRequest, Reason
@@ -70,9 +70,7 @@ def explain(
     request = drop_zero_amounts(ctx.database, request)
     ctx.configuration.follow_networks()
     request = joining.resolved(ctx, namespace, request)
-    is_named = request.name != DEFAULT_NAME  # a question about capacity names no instance
-    if not is_name_checked and (request.unique_name or (is_named and ctx.configuration().unique_names)):
-        instance_names.require_free(ctx.database, namespace, request.name)
+    of_name = [] if is_name_checked else _name_warnings(ctx, namespace, request)
     addresses.require_free(ctx.database, request)
     completed, image = with_image(ctx, namespace, request)
     placement = preview_request(ctx, namespace, completed, image)
@@ -80,7 +78,21 @@ def explain(
     explanation = explain_request(ctx, placement, seed)
     of_tags = misspellings.tag_warnings(ctx, namespace, request)
     of_addresses = joining.address_warnings(ctx, request)
-    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_addresses, *of_tags))
+    warnings = (*of_name, *explanation.warnings, *guest_warnings(request), *of_addresses, *of_tags)
+    return replace(explanation, warnings=warnings)
+
+
+def _name_warnings(ctx: Context, namespace: str, request: InstanceRequest) -> list[str]:
+    """Raises NameTaken only on request: a client may ask about the successor of the instance that has the name."""
+    if request.name == DEFAULT_NAME and not request.unique_name:  # a question about capacity names no instance
+        return []
+    try:
+        instance_names.require_free(ctx.database, namespace, request.name)
+    except NameTaken as refusal:
+        if request.unique_name:
+            raise
+        return [f"a create would be refused: {refusal.detail}"]
+    return []
 
 
 def explain_again(

@@ -1,25 +1,20 @@
 """Reading and setting cluster-wide configuration keys, for the API and `fleet ctl`."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from fleet.ledger.claims import claim_views
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.cluster_config import ConfigEntry
-from fleet.ledger.records.instance_queries import instance_names
 from fleet.model.base.timestamps import iso
 from fleet.model.config.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domains import machine_types
 from fleet.model.input_errors import invalid
 from fleet.model.storage import storage_pools
-from fleet.names import qualified
 from fleet.placement.stage import strategy_named
-
-TWINS_NAMED_MAX: Final = 20
-SETTLE_SECONDS_MAX: Final = 10
 
 listing = cluster_config.listing
 get = cluster_config.entry
@@ -60,22 +55,7 @@ def _require_machine_type(db: Database, setting: str) -> None:
 
 def warnings_after(db: Database, changed: ConfigEntry) -> list[str]:
     config = cluster_config.load(db)
-    warnings = [*_closed_pool_warnings(db, config, changed), *_new_disks_warnings(db, config, changed)]
-    if changed.key == "UNIQUE_NAMES" and config.unique_names:
-        warnings += [
-            f"several instances are called {qualified(namespace, name)}, and keep that name until you rename them; "
-            f"see `fleet instance list --name {qualified(namespace, name)}`"
-            for namespace, name in instance_names.twins(db, TWINS_NAMED_MAX)
-        ]
-    return warnings
-
-
-def settle_seconds(db: Database, changed: ConfigEntry) -> float:
-    """Return how long a process may still accept a twin, because it has cached the settings from before this change."""
-    config = cluster_config.load(db)
-    if changed.key != "UNIQUE_NAMES" or not config.unique_names:
-        return 0
-    return min(float(config.scheduler_cache_timeout), SETTLE_SECONDS_MAX)
+    return [*_closed_pool_warnings(db, config, changed), *_new_disks_warnings(db, config, changed)]
 
 
 def _closed_pool_warnings(db: Database, config: ClusterConfig, changed: ConfigEntry) -> list[str]:

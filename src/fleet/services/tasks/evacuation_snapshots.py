@@ -28,7 +28,7 @@ def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, st
     db = ctx.database
     chosen: dict[str, str] = {}
     for instance_reference, snapshot_reference in wanted.items():
-        uuids = _instances_meant(ctx, task, instance_reference)
+        uuids = _instances_meant(task, instance_reference)
         if len(uuids) > 1:
             problem = f"several instances of node {task.node} have the name {instance_reference}"
             raise Conflict(f"{problem}; give a uuid: {', '.join(uuids)}", state="ambiguous")
@@ -46,11 +46,11 @@ def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, st
     return chosen
 
 
-def _instances_meant(ctx: Context, task: Task, reference: str) -> list[str]:
+def _instances_meant(task: Task, reference: str) -> list[str]:
     if any(move.instance_uuid == reference for move in task.moves):
         return [reference]
     named = [move for move in task.moves if move.name == reference]
-    meant = matches(ctx, "instance", None, lambda owner: [move for move in named if owner in {None, move.namespace}])
+    meant = matches("instance", None, lambda owner: [move for move in named if owner in {None, move.namespace}])
     return [move.instance_uuid for move in meant]
 
 

@@ -160,7 +160,6 @@ const fieldGroups = (admin, linked) => ({
       hint: "After a crash or a kernel panic.",
     },
     admin && { name: "make_room", label: "Make room", type: FLAG, hint: "Migrate other instances if it does not fit." },
-    { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },
     { name: "stopped", label: "Leave stopped", type: FLAG, hint: "The guest first boots at a start." },
     { name: "external", label: "External", type: FLAG, hint: "Only reserve capacity; create no guest." },
     { name: "notes", label: "Notes", type: DOCUMENT, hint: "Free text." },

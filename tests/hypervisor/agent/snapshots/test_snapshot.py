@@ -9,8 +9,6 @@ from tests.support.guests.data_guest import IMAGE, data_blocks, register_image, 
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
-INCREMENTS = {"INCREMENTAL_SNAPSHOTS": "true"}
-
 
 def assert_holds(node: LibvirtNode, name: str, expected) -> None:
     """qemu-img checks the stored file, and compares the export."""
@@ -23,7 +21,7 @@ def assert_holds(node: LibvirtNode, name: str, expected) -> None:
 
 def test_chain_continues_from_a_running_clone_in_ceph_to_a_stopped_guest_in_a_folder(ceph, tmp_path):
     settings = {"NODE_STORAGE_POOLS": "vms=rbd:vms@ceph", "CEPH_FLEET_ID": "streamed"}
-    with libvirt_node(ceph.packages, ceph=ceph, settings=settings, stored_settings=INCREMENTS) as node:
+    with libvirt_node(ceph.packages, ceph=ceph, settings=settings) as node:
         instances = node.caller.instances
         expected = tmp_path / "expected.raw"
 

@@ -44,7 +44,7 @@ def test_update_changes_only_what_it_names(db, ctx):
     wanted = {"name": "db", "tags": {" role ": "db", "old": None, "absent": None}, "metadata": {"count": True}}
 
     assert update(ctx, made.uuid, **wanted, dry_run=True).instance.name == "db"
-    assert instances.get(db, made.uuid).name == "instance"
+    assert instances.get(db, made.uuid).name.startswith("instance-")
     result = update(ctx, made.uuid, **wanted)
 
     after = instances.get(db, made.uuid)
@@ -70,16 +70,6 @@ def test_notes_stay_out_of_events_and_decisions(db, ctx):
     assert not any(text in str(history_rows) for text in ("the old text", "the new text"))
 
     assert "notes" not in update(ctx, uuid, notes="").instance.request
-
-
-@pytest.mark.parametrize("dry_run", [False, True])
-def test_rename_warns_of_a_name_that_the_namespace_has_already(ctx, dry_run):
-    namesake = created(ctx, name="db").uuid
-    uuid = created(ctx).uuid
-
-    (warning,) = update(ctx, uuid, name="db", dry_run=dry_run).warnings
-
-    assert namesake in warning
 
 
 @pytest.mark.matrix

@@ -26,7 +26,7 @@ from tests.support.services.reschedule_setup import assert_replays, choose_desti
 from tests.support.services.rule_setup import apart
 
 RACKS = {"a": "r1", "b": "r1", "c": "r2", "d": "r2"}
-NOISY = {"name": "noisy", "tags": {"role": "noisy"}}
+NOISY = {"tags": {"role": "noisy"}}
 SHY = {"name": "shy", "placement_rules": apart("noisy")["placement_rules"]}
 NEEDS_CACHE = {"affinity": {"require_with_tag": ["role=cache"]}}
 CACHE = {"tags": {"role": "cache"}}
@@ -95,7 +95,7 @@ def test_enforced_create_respects_the_rules_of_earlier_and_committed_instances(d
     ctx, _ = fleet(db, enforce_neighbour_rules="true")
     created(ctx, on("a", SHY))
 
-    results = batch(ctx, on("b", SHY), NOISY, {})
+    results = batch(ctx, on("b", SHY | {"name": "shy-2"}), NOISY, {})
 
     assert nodes_of(results) == ["b", "c", "a"]
     assert_all_replay(ctx, results)

@@ -258,15 +258,14 @@ def test_group_that_loses_a_node_after_its_plan_leaves_nothing(db, rival):
     fleet_setup.assert_exact(db)
 
 
-def test_name_that_is_taken_meanwhile_refuses_only_if_it_must_be_unique(db):
+def test_name_that_is_taken_meanwhile_refuses_the_whole_group(db):
     ctx = fleet(db)
     overtaken = placement_setup.overtaken(ctx, lambda: placement_setup.created(ctx, name="web-2"))
 
     with pytest.raises(NameTaken, match="web-2"):
-        create(overtaken, 3, unique_name=True)
+        create(overtaken, 3)
 
     assert len(charged_to(db)) == 1
-    assert "other instances are called web-2 too" in create(ctx, 3).warnings[0]
 
 
 def test_namespace_places_one_group_at_a_time(db):
@@ -282,7 +281,7 @@ def test_namespace_places_one_group_at_a_time(db):
     create(placement_setup.overtaken(ctx, in_another_process), 2)
     assert group_turns.take(db, NAMESPACE, "a process that dies")
     execute(db, "UPDATE group_turns SET expires_at = 1")
-    create(ctx, 2)
+    create(ctx, 2, name="db")
 
     assert len(charged_to(db)) == 6
     assert not rows(db, "SELECT 1 FROM group_turns")
@@ -293,7 +292,7 @@ def test_expired_key_can_be_used_again(db):
     create(ctx, 2, key=KEY)
     execute(db, "UPDATE idempotency_keys SET created_at = 1")
 
-    assert create(ctx, 2, key=KEY) == create(ctx, 2, key=KEY)
+    assert create(ctx, 2, key=KEY, name="db") == create(ctx, 2, key=KEY, name="db")
     assert len(charged_to(db)) == 4
 
 

@@ -1,4 +1,4 @@
-"""`unique_name` in a create."""
+"""The lock that keeps the name of a create unique."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ from tests.support.ledger import fleet_setup
 from tests.support.services import rule_setup
 from tests.support.services.placement_setup import context, create, created, node, overtaken
 
-UNIQUE = {"name": "web", "unique_name": True}
+UNIQUE = {"name": "web"}
 TOO_LARGE = {"cpus": 2, "wait_for_capacity_seconds": 60}
 
 
@@ -29,7 +29,7 @@ def test_name_is_taken_only_in_its_namespace_and_until_the_delete(db):
     node(db, ctx, "a")
     namespaces.ensure(db, "other")
     first = created(ctx, name="web", external=True)
-    request = InstanceRequest(cpus=1, memory_mb=64, **UNIQUE)
+    request = InstanceRequest(cpus=1, memory_mb=64, unique_name=True, **UNIQUE)
 
     with pytest.raises(NameTaken, match=first.uuid):
         create(ctx, UNIQUE, cpus=100_000)  # the name is reported even if no node has room
@@ -38,11 +38,10 @@ def test_name_is_taken_only_in_its_namespace_and_until_the_delete(db):
     created(ctx, UNIQUE, "other")
     delete_instance(ctx, first.uuid, None)
     created(ctx, UNIQUE)
-    created(ctx, name="web")
 
 
-def waiting(name, namespace=fleet_setup.NAMESPACE, *, unique=True):
-    return WaitingCreate(namespace, InstanceRequest(name=name, cpus=1, memory_mb=64, unique_name=unique))
+def waiting(name, namespace=fleet_setup.NAMESPACE):
+    return WaitingCreate(namespace, InstanceRequest(name=name, cpus=1, memory_mb=64))
 
 
 def test_only_a_create_whose_name_is_taken_leaves_its_batch(db):
@@ -50,12 +49,12 @@ def test_only_a_create_whose_name_is_taken_leaves_its_batch(db):
     node(db, ctx, "a")
     namespaces.ensure(db, "other")
     created(ctx, name="old")
-    free = [waiting("web"), waiting("old", "other"), waiting("db", unique=False), waiting("web", unique=False)]
+    free = [waiting("web"), waiting("old", "other"), waiting("db")]
 
     results = create_batch(ctx, [*free, waiting("old"), waiting("web"), waiting("db")])
 
-    assert [type(result) for result in results[:4]] == [Created] * 4
-    for alone in results[4:]:
+    assert [type(result) for result in results[:3]] == [Created] * 3
+    for alone in results[3:]:
         with pytest.raises(NameTaken):
             alone()
 
@@ -77,10 +76,10 @@ def test_batch_waits_for_an_uncommitted_create_and_sees_its_name(maria, mariadb_
 
     def plan(node_id, create):
         nameless = fleet_setup.plan_of(fleet_setup.ask(node_id))
-        return replace(nameless, instance=replace(nameless.instance, request=create.request))
+        return replace(nameless, instance=replace(nameless.instance, request=create.request, needs_free_name=True))
 
     with open_transaction(maria) as conn:
-        admission.grow(conn, [plan(a, waiting("web", unique=False))])
+        admission.grow(conn, [plan(a, waiting("web"))])
         batch = Other(mariadb_ledger_url, lambda db: apply(db, [plan(b, waiting("web")), plan(b, waiting("db"))]))
         batch.stands(maria)
 
@@ -109,12 +108,12 @@ def test_one_of_six_racers_on_six_nodes_gets_the_name(maria, mariadb_ledger_url,
     for number in range(6):
         node(maria, ctx, f"n{number}")
     if not is_locked:
-        monkeypatch.setattr(instance_names, "reserve", instance_names.require_free)
+        monkeypatch.setattr(instance_names, "lock_namespaces", lambda *_: None)
 
     def race(racers, name):
         def racer(own, number):
             try:
-                return create(own, name=name, unique_name=True, placement={"node": f"n{number}"})
+                return create(own, name=name, placement={"node": f"n{number}"})
             except NameTaken:
                 return None
 

@@ -84,7 +84,7 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
 
 def test_fork_copies_no_larger_disk_than_it_is_charged_for(rig: Rig) -> None:
     source = running(rig, "n1")
-    early, request = forked(rig, source), fork_request(rig.instance(source))
+    early, request = forked(rig, source), fork_request(rig.instance(source), "late")
     resize = resize_instance(rig.context, source, {"disk_gb": 50})
     late = fork(rig.context, source, request)
 

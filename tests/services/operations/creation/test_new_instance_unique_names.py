@@ -1,4 +1,4 @@
-"""UNIQUE_NAMES, in each way in which an instance gets a name."""
+"""Unique names, in each way in which an instance gets a name."""
 
 from dataclasses import replace
 
@@ -21,10 +21,9 @@ from fleet.services.operations.creation.create_batch import WaitingCreate, creat
 from fleet.services.operations.creation.create_group import create_group, preview_group
 from fleet.services.operations.creation.fork import fork, fork_request
 from fleet.services.operations.deletion.delete import delete_instance
-from fleet.services.runtime import cluster_config
 from fleet.services.tasks import make_room
 from tests.support.api.api_client import client_for
-from tests.support.ledger.fleet_setup import NAMESPACE, assert_exact, rows
+from tests.support.ledger.fleet_setup import NAMESPACE, assert_exact, give_name, rows
 from tests.support.rigs.attempts import finish_operations
 from tests.support.services import rule_setup
 from tests.support.services.placement_setup import context, create, created, node, overtaken
@@ -46,21 +45,13 @@ FOREIGN = Domain(
 )
 
 
-def switch_on(ctx):
-    entry = cluster_config.put(ctx.database, "UNIQUE_NAMES", "true", by="test")
-    ctx.configuration.forget()
-    return entry
-
-
 def names(db):
     return sorted(row["name"] for row in rows(db, "SELECT name FROM instances WHERE state <> 'deleted'"))
 
 
 @pytest.fixture
 def site(db, tmp_path):
-    site = Site(db, tmp_path)
-    switch_on(site.ctx)
-    return site
+    return Site(db, tmp_path)
 
 
 @pytest.fixture
@@ -79,7 +70,7 @@ WAYS = {
     "fork": lambda ctx, source: fork(ctx, source.uuid, fork_request(source, TAKEN)),
 }
 DRY_RUNS = {
-    "create": lambda ctx: explain(ctx, NAMESPACE, REQUEST),
+    "create": lambda ctx: explain(ctx, NAMESPACE, InstanceRequest(name=TAKEN, unique_name=True, **SIZE)),
     "group": lambda ctx: preview_group(ctx, NAMESPACE, GROUP),
     "rename": lambda ctx: update(ctx, OLD, name=TAKEN, dry_run=True),
 }
@@ -113,9 +104,27 @@ def test_dry_run_foresees_the_refusal(site, way):
 
 
 def test_question_without_a_name_is_answered(site):
-    created(site.ctx)
+    created(site.ctx, name="instance")
 
-    assert not explain(site.ctx, NAMESPACE, InstanceRequest(**SIZE)).decision.refused
+    assert "already has" not in str(explain(site.ctx, NAMESPACE, InstanceRequest(**SIZE)).warnings)
+
+
+def test_question_about_a_successor_is_answered_with_a_warning(site):
+    holder = created(site.ctx, name=TAKEN)
+
+    explanation = explain(site.ctx, NAMESPACE, REQUEST)
+
+    assert not explanation.decision.refused
+    assert holder.uuid in explanation.warnings[0]
+
+
+def test_creates_without_a_name_get_one_each(site):
+    nameless = [WaitingCreate(NAMESPACE, InstanceRequest(**SIZE))] * 2
+    made = [created(site.ctx), *create_batch(site.ctx, nameless)]
+    created(site.ctx, name="instance")
+
+    given = [f"instance-{one.uuid.replace('-', '')[:12]}" for one in made]
+    assert names(site.db) == sorted(["instance", "mail", *given])
 
 
 def test_batch_admits_a_name_once_in_each_namespace(site):
@@ -207,15 +216,13 @@ def test_rebuild_of_the_ledger_leaves_no_guest_out_for_its_name(site):
     assert names(site.db) == ["mail", "mail"]
 
 
-def test_twins_from_before_are_named_and_stay_usable(db):
+def test_twins_from_before_stay_usable(db):
     ctx = context(db)
     node(db, ctx, "a")
-    first, second = (created(ctx, name=TAKEN).uuid for _ in range(2))
-    created(ctx, name="single")
+    first = created(ctx, name=TAKEN).uuid
+    second = created(ctx).uuid
+    give_name(db, second, TAKEN)
 
-    (warning,) = cluster_config.warnings_after(db, switch_on(ctx))
-
-    assert f"{NAMESPACE}/{TAKEN}" in warning
     assert update(ctx, first, name=TAKEN, tags={"a": "b"}).changed == ["tags"]
     assert update(ctx, second, name="web-2").changed == ["name"]
     with pytest.raises(NameTaken):
@@ -229,7 +236,6 @@ def test_one_of_three_renames_and_three_creates_gets_the_name(maria, mariadb_led
     for number in range(6):
         node(maria, ctx, f"n{number}")
     renamed = [created(ctx, name=f"old-{number}", placement={"node": f"n{number}"}).uuid for number in range(3)]
-    switch_on(ctx)
     if not is_locked:
         monkeypatch.setattr(namespaces, "TOUCH", namespaces.HOLD)
 

@@ -55,8 +55,6 @@ def uuid(site: Outage, monkeypatch: pytest.MonkeyPatch) -> str:
     """An instance with data for many pieces."""
     monkeypatch.setattr(senders, "PIECE_BYTES", 2 * BLOCK_BYTES)
     monkeypatch.setattr(snapshot_pieces, "SUMS_PIECE_BYTES", 500)
-    cluster_config.store(site.db, "INCREMENTAL_SNAPSHOTS", "true")
-    site.context.configuration.forget()
     (made,) = site.fill(1, disk_gb=1, snapshot_every_seconds=3600)
     site.driver("n1").disk(made).write(0, DATA)
     return made

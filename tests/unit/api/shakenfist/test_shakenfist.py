@@ -208,7 +208,7 @@ def test_secure_boot_and_sata_are_translated_in_both_directions(api):
     chosen = {"firmware": "secure", "disk_bus": "sata"}
     api.ok("POST", "/instances", NATIVE | {"virtual_hardware": chosen})
 
-    assert api.ok("GET", "/instances/web")["virtual_hardware"].items() >= chosen.items()
+    assert api.ok("GET", "/instances/web", by=ONE)["virtual_hardware"].items() >= chosen.items()
     shown = api.ok("GET", "/sf/instances/native")
     assert (shown["uefi"], shown["secure_boot"], shown["disk_spec"][0]["bus"]) == (True, True, "sata")
 
@@ -224,7 +224,7 @@ def test_instance_reads_back_as_it_was_sent(api):
     for shown in (made, listed, api.ok("GET", "/sf/instances/web", by=ONE)):
         assert {name: shown[name] for name in sent} == sent
         assert (shown["disk_spec"], shown["memory"], shown["node"]) == ([DISK], 128, "node-b")
-    native = api.ok("GET", "/instances/web")
+    native = api.ok("GET", "/instances/web", by=ONE)
     assert native["tags"] == {"web": "", "tier": "db"}
     assert native["ssh_keys"] == [f"{KEY} a", f"{KEY}  b"]
     assert native["metadata"] == {"affinity": {"db": 10}, "owner": {"team": None}}
@@ -235,7 +235,7 @@ def test_what_a_request_left_open_gets_a_default_only_where_the_client_needs_one
     api.create(disk=[{"size": 1}], **left_open)
 
     [listed] = api.ok("GET", "/sf/instances")
-    printed = api.ok("GET", "/sf/instances/web")
+    printed = api.ok("GET", "/sf/instances/web", by=ONE)
     compared = api.ok("GET", "/sf/instances/web", {"namespace": "one"})
 
     assert {name: listed[name] for name in left_open} == left_open
@@ -310,11 +310,11 @@ def test_only_an_instance_that_reads_as_it_was_sent_is_deleted(api):
     api.refused(409, "DELETE", "/sf/instances", {"confirm": True}, ONE)
 
     assert api.ok("GET", "/instances?state=deleting")["items"] == []
-    grown = api.ok("GET", "/sf/instances/grown")
+    grown = api.ok("GET", "/sf/instances/grown", by=ONE)
     assert (grown["cpus"], grown["present_size"]["cpus"]) == (1, 2)
     api.ok("POST", f"/operations/{fork['operation_id']}/cancel")  # the delete would wait for it
     assert api.ok("DELETE", "/sf/instances/web", by=ONE)["state"] == "delete-wait"
-    assert api.ok("GET", "/sf/instances/web/events")[0]["extra"]["by"] == "one/k"
+    assert api.ok("GET", "/sf/instances/web/events", by=ONE)[0]["extra"]["by"] == "one/k"
 
 
 def test_namespace_in_the_body_guards_a_delete(api, monkeypatch):
@@ -331,7 +331,7 @@ def test_namespace_in_the_body_guards_a_delete(api, monkeypatch):
     api.refused(400, "DELETE", "/sf/instances", {"confirm": False, "namespace": "one"})
     api.refused(404, "DELETE", "/sf/instances", {"confirm": True, "namespace": "one"}, TWO)
     namesake = api.create(TWO)["uuid"]
-    assert f"{victim} in namespace one" in api.refused(409, "DELETE", "/sf/instances/web")
+    assert "one/web or two/web" in api.refused(404, "DELETE", "/sf/instances/web")
 
     assert api.ok("DELETE", "/sf/instances/web", {"namespace": "two"})["uuid"] == namesake
 
@@ -348,13 +348,13 @@ def test_metadata_changes_what_placement_reads(api):
     api.ok("PUT", "/sf/instances/db/metadata/tags", {"value": ["role=db", "big"]}, ONE)
     api.ok("PUT", "/sf/instances/db/metadata/a/b", {"value": 1}, ONE)
 
-    assert api.ok("GET", "/sf/instances/db/metadata") == {"tags": ["role=db", "big"], "a/b": 1}
+    assert api.ok("GET", "/sf/instances/db/metadata", by=ONE) == {"tags": ["role=db", "big"], "a/b": 1}
     assert api.create(**near)["node"] == "node-b"
-    assert "of instance web" in api.refused(409, "DELETE", "/sf/instances/db/metadata/tags")
+    assert "of instance web" in api.refused(409, "DELETE", "/sf/instances/db/metadata/tags", by=ONE)
     apart = {"require_without_tag": ["big"]}
-    assert "does not hold" in api.refused(409, "PUT", "/sf/instances/web/metadata/affinity", {"value": apart})
+    assert "does not hold" in api.refused(409, "PUT", "/sf/instances/web/metadata/affinity", {"value": apart}, ONE)
     for path in ("web/metadata/affinity", "db/metadata/tags", "db/metadata/a/b"):
-        api.ok("DELETE", f"/sf/instances/{path}")
+        api.ok("DELETE", f"/sf/instances/{path}", by=ONE)
     assert [instance["metadata"] for instance in api.ok("GET", "/sf/instances")] == [{}, {}]
 
 
@@ -440,7 +440,7 @@ def test_hidden_nodes_stay_hidden(api):
     api.ok("POST", "/nodes/node-a/cordon")
 
     def read():
-        refusal = api.call("POST", "/sf/instances", SMALL | {"cpus": 99}, ONE)
+        refusal = api.call("POST", "/sf/instances", SMALL | {"name": "huge", "cpus": 99}, ONE)
         assert refusal.status_code == 507
         uuids = (own, refusal.json()["instance_uuid"])
         return refusal.text, str([api.ok("GET", f"/sf/instances/{uuid}/events", by=ONE) for uuid in uuids])
@@ -448,13 +448,15 @@ def test_hidden_nodes_stay_hidden(api):
     assert all("node-b" in text for text in read())
     api.ok("PUT", "/admin/config/SHOW_NODES_TO_TENANTS", {"value": False})
     assert not any("node-b" in text for text in read())
-    assert "node-b" not in api.refused(404, "POST", "/sf/instances", SMALL | {"placed_on": "node-c"}, ONE)
+    assert "node-b" not in api.refused(
+        404, "POST", "/sf/instances", SMALL | {"name": "pinned", "placed_on": "node-c"}, ONE
+    )
 
 
 def test_list_is_whole_or_refused(api, monkeypatch):
     for module in ("lists", "instances", "nodes", "namespaces"):
         monkeypatch.setattr(f"fleet.api.shakenfist.{module}.PAGE", 1)
-    made = [api.create()["uuid"] for _ in range(3)]
+    made = [api.create(name=f"web-{number}")["uuid"] for number in range(3)]
     execute(api.db, "UPDATE instances SET state = 'deleted' WHERE uuid = :uuid", uuid=made[0])
     sizes = [("/sf/instances", None, 2), ("/sf/instances", {"all": True}, 3)]
     sizes += [("/sf/nodes", None, 2), ("/sf/auth/namespaces", None, 3)]
@@ -498,7 +500,7 @@ def test_power_says_when_the_node_has_not_finished(api, monkeypatch):
     monkeypatch.setattr(waiting, "WAIT_SECONDS_MAX", 0)
     api.set_running(api.create()["uuid"])
 
-    assert "goes on; see `fleet operation show" in api.refused(409, "POST", "/sf/instances/web/poweroff")
+    assert "goes on; see `fleet operation show" in api.refused(409, "POST", "/sf/instances/web/poweroff", by=ONE)
 
 
 def test_console_returns_the_end_of_the_log_from_several_reads(api, monkeypatch):
@@ -510,8 +512,7 @@ def test_console_returns_the_end_of_the_log_from_several_reads(api, monkeypatch)
         return node_queries.ConsoleText(text, start + len(text))
 
     monkeypatch.setattr(node_queries, "read_console", read_console)
-    api.create()
-    path = "/sf/instances/web/consoledata"
+    path = f"/sf/instances/{api.create()['uuid']}/consoledata"
 
     for body, expected in ((None, log[-10_240:]), ({"length": 300_000}, log[-300_000:]), ({"length": -1}, log)):
         assert api.call("GET", path, body).text == expected

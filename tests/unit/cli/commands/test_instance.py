@@ -28,7 +28,6 @@ def create(monkeypatch, capsys):
     monkeypatch.setattr(Client, "request", lambda *_: created)
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr("fleet.cli.nodes.node_scope.load", lambda _cli: None)
-    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     def run(*changes):
         answers = iter(changes)

@@ -27,6 +27,7 @@ def listed_names(monkeypatch):
         return [{"namespace": "team", "name": f"of-{path[1:]}"}, {"namespace": "team", "name": "web"}]
 
     monkeypatch.setenv("FLEET_KEY", "a.b")
+    monkeypatch.setenv("FLEET_NAMESPACE", "team")
     monkeypatch.setattr("fleet.client.session.Session.iterate", iterate)
 
 
@@ -100,6 +101,14 @@ def test_other_lines_are_left_to_typer(typed, incomplete, capsys):
     assert not bash_completion.answer(pressed_tab(typed, incomplete))
 
     assert capsys.readouterr() == ("", "")
+
+
+def test_admin_gets_the_instances_of_tenants_with_their_namespace(monkeypatch, capsys):
+    monkeypatch.delenv("FLEET_NAMESPACE")
+
+    assert bash_completion.answer(pressed_tab("instance show"))
+
+    assert capsys.readouterr().out.split() == ["team/of-instances", "team/web"]
 
 
 def test_missing_key_offers_nothing(monkeypatch, tmp_path, capsys):

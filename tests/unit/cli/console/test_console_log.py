@@ -129,7 +129,6 @@ def test_wait_prints_login_hint_for_guest_with_key(
     monkeypatch.setattr(
         Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else shown_instance(**guest)
     )
-    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     assert app.run(["instance", *words, "--wait"]) == 0
 

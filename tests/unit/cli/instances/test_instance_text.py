@@ -57,7 +57,6 @@ def test_create_from_a_cdrom_points_to_the_screen_without_waiting(monkeypatch, c
     created = {"uuid": "u", "operation_id": "o", "node": "n1", "state": "creating"}
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: created)
-    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     assert app.run(["--as", "shop", "instance", "create", "box", "--cdrom", "installer", "--disk", "20G"]) == 0
 

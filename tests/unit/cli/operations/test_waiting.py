@@ -25,7 +25,6 @@ DONE = {"state": "done"}
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Fleet:
     """Run a command against a list of answers, and return all its output."""
-    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
     monkeypatch.setattr("fleet.cli.operations.progress.STALL_SECONDS", 0)
     monkeypatch.setenv("FLEET_KEY", "unused")
     for name in ("POLL_SECONDS", "OPERATION_POLL_SECONDS"):

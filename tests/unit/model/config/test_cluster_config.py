@@ -176,3 +176,9 @@ def test_cluster_has_the_safe_default_and_a_document_that_of_the_specification(n
     assert ClusterConfig.from_document({}).to_mapping()[name] == of_document
     assert ClusterConfig.from_document(exported) == ClusterConfig()
     assert ClusterConfig.from_document({f"SHAKENFIST_{name}": of_cluster}).to_mapping()[name] == of_cluster
+
+
+@pytest.mark.parametrize("key", ["CONFIRM_DATA_LOSS", "INCREMENTAL_SNAPSHOTS", "STRICT_NAMES", "unique_names"])
+def test_removed_switch_cannot_be_set_but_old_documents_load(key: str) -> None:
+    assert "no longer exists, because" in refusal(key, "true")
+    assert ClusterConfig.from_mapping({key.upper(): "false"}) == ClusterConfig()

@@ -20,7 +20,7 @@ sys.path.insert(0, str(SOURCE))
 
 # ruff: noqa: E402 - fleet need not be installed on the controller
 from fleet.model.conditions.notify_lines import parse_lines
-from fleet.model.config.cluster_config import cluster_key
+from fleet.model.config.cluster_config import REMOVED_KEYS, canonical_name, cluster_key
 from fleet.model.config.config_value import ConfigError, format_value
 from fleet.model.config.machine_config import MACHINE_KEYS
 from fleet.model.fencing.fence_devices import SERVERS, parse_devices
@@ -409,6 +409,10 @@ def _cluster_faults(settings: object, own_strategies: Iterable[str]) -> Iterator
     files = (SOURCE / "fleet/placement/strategies").glob("[a-z]*.py")
     strategies = sorted({*own_strategies, *(file.stem.replace("_", "-") for file in files)})
     for name, value in settings.items():
+        reason = REMOVED_KEYS.get(canonical_name(str(name).strip().upper()))
+        if reason is not None:
+            yield f"{name} in sf_cluster_config no longer exists, because {reason}; delete its line"
+            continue
         try:
             key, text = _normalized(name, value)
         except ConfigError as error:

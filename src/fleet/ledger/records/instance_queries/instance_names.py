@@ -1,15 +1,14 @@
-"""Keeps a name unique in its namespace, for a request that asks for that, and for all under UNIQUE_NAMES.
+"""Keeps a name unique in its namespace.
 
-Every transaction that gives an instance a name holds its namespace's row with a shared lock. One that needs a unique
-name locks the row exclusively, so it sees every name that was given before it, also by a request that did not ask.
+A transaction that gives an instance a name locks its namespace's row exclusively, and only then reads who has the name.
+A create sends both statements together with its rows, so the check costs no round trip.
 
-There is no unique index, because twins are legal: those from before the setting stay, and the recovery of a ledger
+There is no unique index, because twins are legal: those of earlier releases stay, and the recovery of a ledger
 records each guest under the name that its domain has.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
-
-from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Source, Sql
 from fleet.ledger.records.access import namespaces
@@ -20,6 +19,10 @@ from fleet.model.lifecycle import InstanceState
 HOLDER = Sql("""
     SELECT uuid, state FROM instances
     WHERE namespace = :namespace AND name = :name AND state <> 'deleted' [AND uuid <> :besides] LIMIT 1
+""")
+ANY_HOLDER = Sql("""
+    SELECT namespace, name, uuid, state FROM instances
+    WHERE namespace = :namespace AND name IN :names AND state <> 'deleted' LIMIT 1
 """)
 TAKEN = Sql("""
     SELECT DISTINCT namespace, name FROM instances
@@ -41,18 +44,15 @@ def holder(source: Source, namespace: str, name: str, besides: str | None = None
 
 def require_free(source: Source, namespace: str, name: str, besides: str | None = None) -> None:
     found = HOLDER.first(source, namespace=namespace, name=name, besides=besides)
-    if found is None:
-        return
-    problem = f"namespace {namespace} already has an instance named {name} ({found['uuid']})"
-    if found["state"] == InstanceState.DELETING:
+    if found is not None:
+        raise refusal(namespace, name, found["uuid"], found["state"])
+
+
+def refusal(namespace: str, name: str, holder_uuid: str, holder_state: str) -> NameTaken:
+    problem = f"namespace {namespace} already has an instance named {name} ({holder_uuid})"
+    if holder_state == InstanceState.DELETING:
         problem += ", until its delete has ended"
-    raise NameTaken(problem, instance_uuid=found["uuid"])
-
-
-def reserve(conn: Connection, namespace: str, name: str) -> None:
-    """Raise NameTaken, or keep the name free until the transaction ends."""
-    namespaces.TOUCH.run(conn, name=namespace)
-    require_free(conn, namespace, name)
+    return NameTaken(problem, instance_uuid=holder_uuid)
 
 
 def taken(source: Source, names: Collection[QualifiedName]) -> set[QualifiedName]:
@@ -66,26 +66,28 @@ def twins(source: Source, limit: int) -> list[QualifiedName]:
     return [(row["namespace"], row["name"]) for row in TWINS.all(source, limit=limit)]
 
 
-def reserve_all(batch: Batch, creates: Sequence[NewInstance]) -> bool:
-    """Like `reserve`, for the creates that ask for it. Return whether all their names are free. May send the batch."""
-    given: set[QualifiedName] = set()
-    wanted = set()
+def lock_namespaces(batch: Batch, creates: Sequence[NewInstance]) -> None:
+    """Must precede each shared lock on these rows: two transactions that both raise theirs would deadlock."""
+    if any(new.needs_free_name for new in creates):
+        for namespace in sorted({new.namespace for new in creates}):
+            namespaces.TOUCH.into(batch, name=namespace)
+
+
+def read_holders(batch: Batch, creates: Sequence[NewInstance]) -> range:
+    """Return the positions of the reads. A row that one of them finds has the arguments of `refusal`."""
+    names = defaultdict[str, set[str]](set)
     for new in creates:
-        name = (new.namespace, new.request.name)
-        if new.request.unique_name:
-            if name in given:
-                return False
-            wanted.add(name)
-        given.add(name)
-    if not wanted:
-        return True
-    # The shared locks come now too: two batches would deadlock if each took its exclusive locks first.
-    exclusive = {namespace for namespace, _ in wanted}
-    for namespace in sorted({new.namespace for new in creates}):
-        lock = namespaces.TOUCH if namespace in exclusive else namespaces.HOLD
-        lock.into(batch, name=namespace)
-    TAKEN.into(batch, _lists(wanted))
-    return wanted.isdisjoint(tuple(row) for row in batch.send()[-1].rows)
+        if new.needs_free_name:
+            names[new.namespace].add(new.request.name)
+    first = len(batch)
+    for namespace, wanted in names.items():
+        ANY_HOLDER.into(batch, namespace=namespace, names=wanted)
+    return range(first, len(batch))
+
+
+def repeats_a_name(creates: Sequence[NewInstance]) -> bool:
+    names = [(new.namespace, new.request.name) for new in creates if new.needs_free_name]
+    return len(set(names)) < len(names)
 
 
 def _lists(names: Collection[QualifiedName]) -> dict[str, set[str]]:

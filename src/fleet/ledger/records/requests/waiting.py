@@ -70,7 +70,7 @@ def enqueue(
         # The lock makes the count exact and excludes a concurrent deletion of the namespace.
         if not namespaces.TOUCH.run(conn, name=new.namespace).rowcount:
             raise NoSuch("namespace")
-        if new.request.unique_name:
+        if new.needs_free_name:
             instance_names.require_free(conn, new.namespace, new.request.name)
         addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
         if COUNT.scalar(conn, namespace=new.namespace) >= limit:

@@ -11,7 +11,6 @@ from fleet.ledger import updates
 from fleet.ledger.backup import loading
 from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import node_registry, surveys
-from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.updates import UpdateResult
@@ -91,7 +90,6 @@ def update_instance(
             with_rules=config.enforces_rules,
             by=by,
             reset_id=reset_id,
-            unique_name=config.unique_names,
         )
         if isinstance(result, UpdateResult):
             break
@@ -118,8 +116,6 @@ def update_instance(
     if not VIRTUAL_HARDWARE_FIELDS.isdisjoint(result.changed) and not instance.is_off:
         warnings.append(NEXT_COLD_START)
     warnings += _firmware_warnings(result, wanted)
-    if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):
-        warnings.append(f"instance {namesake} has the name {wanted.name} too, so commands need the uuid of either")
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
         ctx.fault("api_after_update_commit_before_wake")
         if namespace is None and wanted.snapshot_policy is PolicyUse.OFF:

@@ -24,7 +24,6 @@ from fleet.services.operations.creation.new_instance import (
     Creation,
     finish,
     image_of,
-    needs_unique_name,
     placement_request,
     prepare,
     with_defaults,
@@ -110,21 +109,23 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
     creations = {}
     image_named = cache(partial(image_of, ctx))
     used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
-    unique_names = [(namespace, request.name) for namespace, request, _ in creates if needs_unique_name(ctx, request)]
-    used_names = instance_names.taken(ctx.database, unique_names)
+    # A name that is taken would roll the whole batch back.
+    names = [(namespace, request.name) for namespace, request, _ in creates if request.is_named]
+    used_names = instance_names.taken(ctx.database, names)
     for at, (namespace, request, key) in enumerate(creates):
         if key is not None:
             if (key.namespace, key.key) in used_keys:
                 continue
             used_keys.add((key.namespace, key.key))
-        if needs_unique_name(ctx, request) and (namespace, request.name) in used_names:
-            continue
-        used_names.add((namespace, request.name))
+        if request.is_named:
+            if (namespace, request.name) in used_names:
+                continue
+            used_names.add((namespace, request.name))
         with _SkipOnError():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
             completed = with_defaults(ctx, with_default_disk(request, image), image)
-            creations[at] = prepare(ctx, namespace, completed, image, keyed, is_name_checked=True)
+            creations[at] = prepare(ctx, namespace, completed, image, keyed)
     return creations
 
 

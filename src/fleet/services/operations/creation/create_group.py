@@ -30,7 +30,6 @@ from fleet.model.networks.cluster_network import RangeRoom
 from fleet.model.networks.network_access import networks_on
 from fleet.model.nodes.node import Offer
 from fleet.model.request import PlacementRequest
-from fleet.placement.explain.explanation import abbreviate
 from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.groups.planner import Group, Together
 from fleet.services.base.context import Context
@@ -40,7 +39,6 @@ from fleet.services.operations.creation.new_instance import (
     Created,
     Creation,
     finish,
-    needs_unique_name,
     prepare,
     replayed,
     with_ids,
@@ -102,7 +100,7 @@ def preview_group(ctx: Context, namespace: str, request: GroupRequest) -> GroupP
     began = ctx.elapsed()
     ctx.configuration.follow_networks()
     creations = _creations(ctx, namespace, request)
-    warnings = _name_warnings(ctx, namespace, request)
+    _require_free_names(ctx, namespace, request)
     placement = creations[0].applicant.request
     group = _with_ranges(ctx, _group(ctx, request, creations, scenario_now(ctx, placement), began))
     plan = group_search.search(ctx, group, began)
@@ -113,7 +111,7 @@ def preview_group(ctx: Context, namespace: str, request: GroupRequest) -> GroupP
         foreseen = joining.foreseen_refusal(ctx, namespace, placement, offer)
         if foreseen is not None:
             raise foreseen
-    warnings += _request_warnings(ctx, namespace, request)
+    warnings = _request_warnings(ctx, namespace, request)
     warnings += misspellings.image_warnings(ctx, placement, frame.nodes)
     warnings += over_claim.foreseen_warnings(ctx, namespace, Together.of(group.scenario, plan.members).bill(None))
     for member in plan.members:
@@ -144,7 +142,7 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
             ctx.configuration.follow_networks()
         # These checks name the cause if a name was taken or a snapshot deleted meanwhile.
         creations = _creations(ctx, namespace, request)
-        warnings = _name_warnings(ctx, namespace, request)
+        _require_free_names(ctx, namespace, request)
         placement = creations[0].applicant.request
         fresh_since = None if is_first else ctx.elapsed()
         view = ctx.views.view(fresh_since=fresh_since, needs=placement.needs)
@@ -165,7 +163,7 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
 
         candidates = list(candidates_of(ctx, view, [new.applicant for new in creations], plan.members))
         plans = [_without_demand_guard(new.plan(on)) for new, on in zip(creations, candidates, strict=True)]
-        warnings += _request_warnings(ctx, namespace, request)
+        warnings = _request_warnings(ctx, namespace, request)
         if keyed is not None:
             kept = [new.response(on.node).kept() for new, on in zip(creations, candidates, strict=True)]
             plans[0] = replace(plans[0], key=(keyed, {"instances": kept, "warnings": warnings}))
@@ -187,7 +185,7 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
 
 def _creations(ctx: Context, namespace: str, request: GroupRequest) -> list[Creation]:
     member, image = with_image(ctx, namespace, request.member())
-    checked = prepare(ctx, namespace, member, image, is_name_checked=True).instance.request
+    checked = prepare(ctx, namespace, member, image).instance.request
     return [with_ids(ctx, namespace, checked.model_copy(update={"name": name}), image) for name in request.names]
 
 
@@ -228,15 +226,9 @@ def _admit(ctx: Context, candidates: Sequence[Candidate], plans: Sequence[Plan],
         return []
 
 
-def _name_warnings(ctx: Context, namespace: str, request: GroupRequest) -> list[str]:
-    """Raises NameTaken if the names must be unique."""
-    taken = instance_names.taken(ctx.database, [(namespace, name) for name in request.names])
-    names = [name for name in request.names if (namespace, name) in taken]
-    if not names:
-        return []
-    if needs_unique_name(ctx, request.instance):
-        instance_names.require_free(ctx.database, namespace, names[0])
-    return [f"other instances are called {abbreviate(names)} too, so commands need a uuid in place of such a name"]
+def _require_free_names(ctx: Context, namespace: str, request: GroupRequest) -> None:
+    for _, name in sorted(instance_names.taken(ctx.database, [(namespace, name) for name in request.names])):
+        instance_names.require_free(ctx.database, namespace, name)
 
 
 def _request_warnings(ctx: Context, namespace: str, request: GroupRequest) -> list[str]:

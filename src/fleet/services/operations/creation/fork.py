@@ -11,6 +11,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, SettleCharge, Written
 from fleet.ledger.records import images, instances, operations
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import forks
 from fleet.ledger.records.requests.idempotency import Keyed
@@ -120,8 +121,9 @@ def fork(
             reserved = reserved.model_copy(update={"cdroms": names})
         reserved = _with_limits(ctx, source, reserved)
         _require_open_default(ctx, source)
+        new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
         try:
-            new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
+            instance_names.require_free(ctx.database, source.namespace, request.name)
         except NameTaken as error:  # the user may not have chosen this name
             raise NameTaken(f"{error.detail}; give the fork another name", **error.extra) from None
 

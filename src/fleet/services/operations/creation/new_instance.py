@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
+from uuid import UUID
 
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.plan import AddCharge, Outdated, Plan
@@ -52,6 +53,7 @@ from fleet.services.scheduling.place import Placed, Refusal, place
 NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
 NO_SEED: Final = "without a seed, the guest does not learn its addresses; set them by hand (`fleet instance show`)"
+NAME_DIGITS: Final = 12  # of its uuid, in the name of an instance whose request gives none
 _JUST_DELETED: Final = {"snapshot": "snapshot", "cdrom": "image"}  # by the kind of row that a plan has missed
 
 
@@ -160,7 +162,6 @@ def prepare(
     keyed: Keyed | None = None,
     *,
     shakenfist_request: Mapping[str, Any] | None = None,
-    is_name_checked: bool = False,
     **further: Any,
 ) -> Creation:
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
@@ -170,16 +171,7 @@ def prepare(
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
-    if needs_unique_name(ctx, request):
-        request = request.model_copy(update={"unique_name": True})
-    # The ledger checks the name under a lock, but a full fleet would refuse before that.
-    if request.unique_name and not is_name_checked:
-        instance_names.require_free(ctx.database, namespace, request.name)
     return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, **further)
-
-
-def needs_unique_name(ctx: Context, request: InstanceRequest) -> bool:
-    return request.unique_name or ctx.configuration().unique_names
 
 
 def with_ids(
@@ -194,6 +186,8 @@ def with_ids(
 ) -> Creation:
     """The request must have passed `prepare`."""
     uuid = ctx.new_uuid()
+    if not request.is_named:
+        request = request.model_copy(update={"name": f"{request.name}-{UUID(uuid).hex[:NAME_DIGITS]}"})
     in_drives = cdroms.named_in(ctx.database, request.cdroms)
     instance = NewInstance(
         uuid=uuid,
@@ -205,6 +199,7 @@ def with_ids(
         descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
         disk_ids=history.ids_after_create(ctx.database, uuid, request),
         cdrom_ids=cdroms.ids_by_drive(in_drives),
+        needs_free_name=True,
     )
     operation_id = "" if request.external else ctx.new_uuid()
     placement = placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request), **further)
@@ -212,13 +207,18 @@ def with_ids(
     return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed)
 
 
-def place_new(ctx: Context, new: Creation, make_plan: Planner | None = None) -> Created | Refusal:
+def place_new(
+    ctx: Context, new: Creation, make_plan: Planner | None = None, *, replaces: str | None = None
+) -> Created | Refusal:
+    """`replaces` is the uuid of an instance that gives up its name in the same transaction."""
     ctx.fault("api_before_decide")
     placed = place(ctx, new.applicant, make_plan or new.plan)
     if isinstance(placed, Placed):
         return finish(ctx, new, placed)
     if isinstance(placed, Outdated):
         raise NoSuch(_JUST_DELETED.get(placed.what, "namespace"))
+    # The admission checks the name. More room would not help a create that could not get that far.
+    instance_names.require_free(ctx.database, new.instance.namespace, new.instance.request.name, besides=replaces)
     if "network_access" in placed.counts:  # the record may be newer than the first check
         joining.resolved(ctx, new.instance.namespace, new.instance.request)
     placed_event.log_refused(new.uuid, new.instance.namespace, placed)

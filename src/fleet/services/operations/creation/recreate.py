@@ -7,7 +7,7 @@ from typing import Any
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instance_queries import identities
+from fleet.ledger.records.instance_queries import identities, instance_names
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import saved_guests
 from fleet.model.capacity.ceilings import lowered_limits
@@ -92,10 +92,11 @@ def prepared(
         not_restored.append("its pin: that node is removed or missing")
         request = request.model_copy(update={"placement": request.placement.model_copy(update={"node": None})})
     # The cluster's defaults do not apply: a value that the saved request leaves out was the guest's own.
-    values = {**lowered, "name": name or request.name, "unique_name": True}
+    values = {**lowered, "name": name or request.name}
     completed, image = catalogue.completed_request(db, namespace, request.model_copy(update=values))
+    new = prepare(ctx, namespace, completed, image, keyed)
     try:
-        new = prepare(ctx, namespace, completed, image, keyed)
+        instance_names.require_free(db, namespace, completed.name)
     except NameTaken as error:
         raise NameTaken(f"{error.detail}; rename it, or give this guest another name", **error.extra) from None
     return Recreation(replace(new, instance=replace(new.instance, protected=saved.protected)), not_restored)

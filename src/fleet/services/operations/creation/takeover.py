@@ -53,7 +53,7 @@ def checked(ctx: Context, takeover: Takeover, request: InstanceRequest) -> tuple
     instance_names.require_free(db, namespace, request.name, besides=adopted.uuid)
     _require_shut_off(ctx, adopted)
     identity = Identity(uuid=adopted.uuid, cloud_init_id=adopted.uuid)
-    return adopted, request.model_copy(update={"identity": identity, "unique_name": False})
+    return adopted, request.model_copy(update={"identity": identity})
 
 
 def take_over(
@@ -61,8 +61,8 @@ def take_over(
 ) -> Created | Refusal:
     def make(keyed: Keyed | None) -> Created | Refusal:
         adopted, successor = checked(ctx, takeover, request)
-        completed, image = with_image(ctx, adopted.namespace, successor.model_copy(update={"unique_name": True}))
-        new = prepare(ctx, adopted.namespace, completed, image, keyed, is_name_checked=True)
+        completed, image = with_image(ctx, adopted.namespace, successor)
+        new = prepare(ctx, adopted.namespace, completed, image, keyed)
         assert adopted.node_id is not None
         # This turns its autostart off again, with which libvirt would run the guest after a boot of its host.
         marks = {"uuid": adopted.uuid, "name": adopted.name, "namespace": adopted.namespace}
@@ -71,7 +71,7 @@ def take_over(
         def make_plan(on: Candidate) -> Plan:
             return replace(new.plan(on), takeover=takeover)
 
-        created = place_new(ctx, new, make_plan)
+        created = place_new(ctx, new, make_plan, replaces=adopted.uuid)
         if isinstance(created, Created):  # the domain must learn its new name
             wake_worker(ctx, instances.get(ctx.database, adopted.uuid) or adopted)
         return created

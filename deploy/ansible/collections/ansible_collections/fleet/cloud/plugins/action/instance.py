@@ -108,7 +108,7 @@ def _create(run: ModuleRun) -> Instance | None:
         run.record({"state": "absent"}, described | run.given("protected"))
         return None
     try:
-        created = run.client.instances.create(unique_name=True, **request)
+        created = run.client.instances.create(**request)
     except NameTaken as taken:  # another playbook was faster
         return _change(run, run.client.instances.get(taken.instance_uuid or request["name"]))
     run.record({"state": "absent"}, described)

@@ -73,8 +73,9 @@ def try_create(run: ModuleRun, request: Mapping[str, Any], *hints: str) -> None:
     """Raise if fleet would refuse the create, unless waiting or an earlier task of a real run may help."""
     if not require_cdroms(run, request.get("cdroms", ())):
         return
+    unnamed = {field: value for field, value in request.items() if field != "name"}  # a replaced instance still has it
     try:
-        require_fit(run, run.client.instances.explain(**request), *hints)
+        require_fit(run, run.client.instances.explain(**unnamed), *hints)
     except ApiError as refusal:
         may_come = run.is_check and (isinstance(refusal, NotFound) or refusal.code == "unknown_image")
         may_wait = refusal.code == "out_of_capacity" and request.get("wait_for_capacity_seconds")

@@ -42,7 +42,7 @@ def replace(run: ModuleRun, old: Instance) -> Instance:
 
     instances.update(old, name=_retired_name(old.name, old.uuid), protected=False)
     try:
-        created = instances.create(unique_name=True, **request)
+        created = instances.create(**request)
         run.warn(*created.warnings)
         successor = created.wait(run.options["wait_seconds"])
     except NameTaken:  # another playbook is replacing it too, and will finish
