@@ -29,6 +29,7 @@ from fleet.ledger.nodes import abilities, outages
 from fleet.ledger.records import instances as instance_records
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_schedules
+from fleet.ledger.upgrades import earlier_ratio
 from fleet.model.nodes.features import Feature
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
@@ -274,6 +275,7 @@ def test_old_backup_is_loaded_whole(
             found = [line for path, old in lists.items() for line in differences(old, client.get(path).json(), path)]
         assert not found, "\n".join(found)
         assert address_list.UNLISTED.all(db, after="", limit=1) == []
+        assert earlier_ratio.author(db) != earlier_ratio.UNCHECKED
 
         ended = discard_open_work(db, "test")  # the rest of `fleet ctl load-backup`
 
