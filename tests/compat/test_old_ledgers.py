@@ -68,6 +68,7 @@ CHANGED = {
     r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",
     r"/attention (?!conditions|unknown)\w+": "0.6.0 lists only conditions",
     r"/nodes.* worker (announces_stop|evacuates|forks|resizes|updates)": "every worker of a release can do these",
+    r"/nodes.* worker closed_networks": "the upgrade closes the bridges",
     r"/instances/\S+ actions change_disc": "reworded: a disc is a CD-ROM",
     r"/operations.* cancel_requested_at": "0.1.0 has written the cancel of a migration only to its step",
     "/placements/survival survives": "counts the data too; the stranded instances of each loss are compared",

@@ -18,7 +18,7 @@ from fleet.model.networks.interfaces import Interface
 from tests.deploy.roots import PLAYBOOKS
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.hypervisor.system_libvirt import system_libvirt
-from tests.hypervisor.taps import in_network_of, open_tap, udp
+from tests.hypervisor.taps import in_network_of, neighbour_advertisement, open_tap, udp
 from tests.provision import IPTABLES, NFT, required
 from tests.servers import wait_until
 
@@ -27,10 +27,12 @@ pytestmark = pytest.mark.system
 SCRIPT = PLAYBOOKS / "roles/sf_hypervisor/files/sf-firewall"
 NAT = "<network><name>nat</name><forward/><dns enable='no'/><ip address='198.51.100.1' prefix='24'/></network>"
 NAT_RULES = "for table in filter nat mangle; do iptables -t $table -S; done"
-FILTER_RULES = "ebtables-save -t nat | sed /^#/d"  # `ebtables -L` rewrites rules, and so races with libvirt
+# Without the script's own rule. `ebtables -L` rewrites rules, and so races with libvirt.
+FILTER_RULES = "ebtables-save -t nat | sed '/^#/d; /-j mark/d'"
 OWNER = "<owner><name>web</name><uuid>8d1c7b1e-0000-4000-8000-000000000001</uuid></owner>"
 MAC = "0e:00:00:00:00:01"
 OWN = "192.0.2.10"
+OWN_V6 = "2001:db8::10"
 FORGED = udp(MAC, "192.0.2.11")
 SECONDS_MAX = 60
 
@@ -51,7 +53,7 @@ class Host:
         for name in FILTERS:
             connection.nwfilterDefineXML(filter_xml(name))
         binding = ET.fromstring(f"<filterbinding>{OWNER}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
-        put_filter(binding, Interface(mac=MAC, addresses=(f"{OWN}/24", "2001:db8::10/64"), filtered=True))
+        put_filter(binding, Interface(mac=MAC, addresses=(f"{OWN}/24", f"{OWN_V6}/64"), filtered=True))
         self.binding = connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
         self.nat_rules = self.run(NAT_RULES)
         self.filter_rules = self.run(FILTER_RULES)
@@ -150,13 +152,11 @@ def host(host_packages, hosts_folder):
 
 def test_rules_return_after_flushes_and_no_forged_frame_passes_meanwhile(host):
     with host.watched():
-        host.run("ebtables -t nat -F; iptables -t nat -F")
-        host.wait_for_rules()
-
         for flushes in (
+            "ebtables -t nat -F; iptables -t nat -F",
             "nft flush ruleset",
             "nft flush ruleset; nft flush ruleset",  # as in a restart of nftables.service
-            "nft flush table bridge fleet_pass",  # last, because no missing rule shows its reload
+            "ebtables -t nat -F PREROUTING",
         ):
             with host.forging():
                 host.run(flushes)
@@ -166,6 +166,53 @@ def test_rules_return_after_flushes_and_no_forged_frame_passes_meanwhile(host):
         wait_until(lambda: not host.problem.exists(), seconds=SECONDS_MAX, what="the end of a slow repair's report")
 
     assert "fleet" not in host.run("nft list tables")
+    assert "mark" not in host.run("ebtables-save -t nat")
+
+
+def test_flushed_filter_passes_nothing_even_before_the_script_notices(host):
+    with host.watched() as watcher:
+        host.let_libvirtd_reload(works=False)
+        for _ in range(2):  # the second flush empties the copy
+            watcher.send_signal(signal.SIGSTOP)
+            try:
+                host.run("ebtables -t nat -F")
+                assert not host.passes(FORGED)
+                assert not host.passes(udp(MAC, OWN))
+            finally:
+                watcher.send_signal(signal.SIGCONT)
+
+            wait_until(lambda: host.passes(udp(MAC, OWN)), seconds=SECONDS_MAX, what="the copy of the filter")
+            assert not host.passes(FORGED)
+
+
+@pytest.mark.parametrize("removal", ["-F libvirt-I-guest", "-D PREROUTING -i guest -j libvirt-I-guest"])
+def test_tap_that_alone_has_lost_its_filter_is_held_until_that_returns(host, removal):
+    with host.watched():
+        host.let_libvirtd_reload(works=False)
+        host.run(f"ebtables -t nat {removal}")
+
+        wait_until(lambda: not host.passes(udp(MAC, OWN)), seconds=SECONDS_MAX, what="the hold")
+        assert not host.passes(FORGED)
+
+        host.libvirtd.send_signal(signal.SIGHUP)
+        wait_until(lambda: host.passes(udp(MAC, OWN)), seconds=SECONDS_MAX, what="the end of the hold")
+        assert not host.passes(FORGED)
+
+
+def test_guest_advertises_only_its_own_ipv6_addresses(host):
+    link_local = "fe80::c00:ff:fe00:1"
+    own = [neighbour_advertisement(MAC, OWN_V6, target) for target in (OWN_V6, link_local)]
+    foreign = [
+        neighbour_advertisement(MAC, OWN_V6, "2001:db8::11"),
+        neighbour_advertisement(MAC, link_local, "fe80::1"),
+        neighbour_advertisement(MAC, "::", "2001:db8::11"),
+        neighbour_advertisement(MAC, OWN_V6, "2001:db8::11", behind_options=True),
+    ]
+    assert all(map(host.passes, foreign))
+
+    with host.watched():
+        assert all(map(host.passes, own))
+        assert not any(map(host.passes, foreign))
 
 
 def test_flush_during_a_reload_of_libvirtd_lets_no_forged_frame_pass(host):

@@ -43,6 +43,7 @@ cgroup_controllers = [${CGROUP:+'cpu'}]
 namespaces = []
 END
 echo 'auth_unix_rw = "none"' >/etc/libvirt/libvirtd.conf
+echo "host_uuid = \"$(cat /proc/sys/kernel/random/uuid)\"" >>/etc/libvirt/libvirtd.conf  # or no guest could migrate
 ip link set lo up
 virtlogd --daemon
 libvirtd &

@@ -65,10 +65,17 @@ def icmpv6(mac: str, source: str, kind: int, *, behind_options: bool = False) ->
     return ipv6(mac, source, ICMPV6, message)
 
 
+def neighbour_advertisement(mac: str, source: str, target: str, *, behind_options: bool = False) -> bytes:
+    message = bytes([136]) + bytes(7) + ip_address(target).packed
+    if behind_options:
+        return ipv6(mac, source, 60, bytes([ICMPV6, 0, 1, 4, 0, 0, 0, 0]) + message)
+    return ipv6(mac, source, ICMPV6, message)
+
+
 def ipv6(mac: str, source: str, protocol: int, payload: bytes) -> bytes:
     header = struct.pack("!IHBB", 6 << 28, len(payload), protocol, 255)
     return ethernet(mac, 0x86DD, header + ip_address(source).packed + ip_address("ff02::1").packed + payload)
 
 
-def tagged(frame: bytes, kind: int) -> bytes:
-    return frame[:12] + struct.pack("!HH", kind, 20) + frame[12:]
+def tagged(frame: bytes, kind: int, vlan: int = 20) -> bytes:
+    return frame[:12] + struct.pack("!HH", kind, vlan) + frame[12:]

@@ -55,6 +55,9 @@ class InterfaceAnswer(ResponseModel):
     dns: list[str] = Field(description="Like `gateways`")
     automatic: bool = Field(description="The first address comes from the range of a cluster network")
     filtered: bool = Field(description="The guest can send only from `mac`, `addresses` and `floating`")
+    basic_filter: bool = Field(
+        description="The guest cannot send from another MAC address, or act as DHCP server or router"
+    )
     floating: list[str]
 
 

@@ -68,9 +68,8 @@ class Networks:
         names = self.node_networks()
         shown: dict[str, Any] = {}
         if "networks" in fields:
-            # A guest that named no network shows its node's first one, if that is a cluster network.
-            may_be_default = len(instance.networks) == 1 and instance.networks[0] in names.values()
-            default = instance.networks if may_be_default else []
+            # A guest that named no network may show the one that fleet has chosen for it.
+            default = instance.networks if len(instance.networks) == 1 else []
             shown["networks"] = [names.get(name, name) for name in fields["networks"]] or default
         if "fixed_addresses" in fields:
             shown["fixed_addresses"] = {names.get(name, name): one for name, one in fields["fixed_addresses"].items()}

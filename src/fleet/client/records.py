@@ -233,6 +233,7 @@ class NetworkInterface(Record):
     addresses: list[str]
     automatic: bool
     filtered: bool
+    basic_filter: bool
 
 
 @dataclass(frozen=True, kw_only=True)

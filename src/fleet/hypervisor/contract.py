@@ -387,6 +387,10 @@ class Hypervisor(Protocol):
         """Resume a guest that has arrived held, or paused by a full pool. Its source must be known not to run it."""
         return
 
+    def renew_leases(self, uuid: str) -> None:
+        """Make a guest that has arrived ask again for the addresses that it has from its last host's DHCP server."""
+        return
+
     def release_on_receipt(self, uuid: str) -> None:
         """Resume a held guest if its source has recorded in their pool that it has left. This is safe at any time."""
         return

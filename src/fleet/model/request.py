@@ -262,6 +262,12 @@ class InstanceRequest(StrictModel):
     interfaces: Annotated[
         dict[Name, InterfaceSettings], Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
     ] = Field(default_factory=dict, max_length=NETWORKS_MAX, fail_fast=True, description="Only fleet sets this")
+    basic_filters: Annotated[list[int], Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = Field(
+        default=[],
+        max_length=NETWORKS_MAX,
+        fail_fast=True,
+        description="The slots of the interfaces with the basic filter; only fleet sets this",
+    )
     identity: Annotated[Identity | None, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
         default=None, description="Of a recreated instance; only fleet sets this"
     )
@@ -373,9 +379,9 @@ class InstanceRequest(StrictModel):
             raise ValueError("has a name that is not in networks")
         return settings
 
-    @pydantic.field_validator("identity", "variables_reset")
+    @pydantic.field_validator("basic_filters", "identity", "variables_reset")
     @classmethod
-    def _check_set_by_fleet(cls, value: Identity | str | None) -> Identity | str | None:
+    def _check_set_by_fleet(cls, value: object) -> object:
         if value and not issubclass(cls, PlacementRequest):
             raise ValueError("only fleet sets this field")
         return value

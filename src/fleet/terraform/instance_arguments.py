@@ -48,7 +48,7 @@ MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets 
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
 REQUESTED: Final = {*InstanceRequest.model_fields, *PLACEMENT_FIELDS}
 UPDATED: Final = {*InstanceUpdate.model_fields, *PLACEMENT_FIELDS}  # any other change in place is an operation
-NOT_OFFERED: Final = ("external", "make_room", "unique_name", "variables_reset")
+NOT_OFFERED: Final = ("external", "make_room", "unique_name", "variables_reset", "basic_filters")
 CHECKED_AGAINST_OTHERS: Final = (
     "cdroms",
     "fixed_addresses",
@@ -144,7 +144,9 @@ _LISTED: Final = (
     Argument("network_rate_mb", NUMBER, Change.IN_PLACE, "MiB/s for each interface; default: the ceiling", Unknown),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
-    Argument("networks", TEXTS, Change.IN_PLACE, "Default: the node's first; changes while stopped", [], without_nulls),
+    Argument(
+        "networks", TEXTS, Change.IN_PLACE, "Default: the first open one; changes while stopped", [], without_nulls
+    ),
     FIXED_ADDRESSES,
     *virtual_hardware.ARGUMENTS,
     Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys; an entry may hold a file with several", [], _keys),

@@ -43,7 +43,10 @@ def changes(prior: State, planned: State) -> dict[str, Any]:
 
 
 def actual(instance: Instance, state: State, node_networks: Mapping[str, str]) -> State:
-    interfaces = {interface["network"]: interface for interface in instance.interfaces}
+    interfaces = {
+        interface["network"]: {**interface, "filtered": interface["filtered"] or interface["basic_filter"]}
+        for interface in instance.interfaces
+    }
     values: State = {}
     for name, field in zip(NAMES, ("floating", "filtered"), strict=True):
         named = {network: interfaces.get(node_networks.get(network, network)) for network in without_nulls(state[name])}

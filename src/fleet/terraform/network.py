@@ -28,7 +28,7 @@ SETTINGS: Final = (
     _setting("second_range", TEXT, "The range in the second subnet", ""),
     _setting("exclude", TEXTS, "Addresses and ranges that fleet keeps back", []),
     _setting("namespaces", TEXTS, "Only these can join it; default: all", []),
-    _setting("filter", BOOLEAN, "With a range: new guests send only from their own addresses", default=True),
+    _setting("filter", BOOLEAN, "New guests cannot pose as another guest or a server", default=True),
 )
 
 

@@ -35,7 +35,7 @@ def test_owner_reads_the_whole_request_and_changes_it(owner, admin, node):
     shown = owner.get(path).json()
     assert {name: shown[name] for name in body} == body
     unshown = InstanceRequest.model_fields.keys() - shown.keys()
-    set_by_fleet = {"identity", "variables_reset"}
+    set_by_fleet = {"basic_filters", "identity", "variables_reset"}
     assert unshown == {"user_data", "make_room", "unique_name", "stopped", *set_by_fleet}
     assert shown["user_data_sha256"] == hashlib.sha256(b"#!secret").hexdigest()
     assert_problem(owner.post("/instances", body | {"unique_name": True}), 409, "name_taken")

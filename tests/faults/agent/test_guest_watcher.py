@@ -213,6 +213,7 @@ def test_address_and_abilities_are_refreshed(rig: Rig, guest: str, monkeypatch: 
         "networks": ["lan"],
         "user_networks": [],
         "closed_networks": [],
+        "unfilterable_networks": [],
         "absent_default": [],
         "same_bridge": [],
         "machines": [],

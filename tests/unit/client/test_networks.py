@@ -13,7 +13,7 @@ from fleet.client.networks import Networks
     [
         (["lan"], ["prod", "lan"], ["trunk-20", "lan"]),
         (["trunk-20"], [], ["trunk-20"]),
-        (["lan"], [], []),
+        (["nat"], [], ["nat"]),
         (["trunk-20", "lan"], [], []),
     ],
 )

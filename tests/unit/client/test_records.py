@@ -58,7 +58,7 @@ def test_record_has_every_field_of_the_answer(record, answer):
     ("arguments", "body", "positional"),
     [
         # Only fleet sets the last three.
-        (InstanceFields, InstanceRequest, {"name", "interfaces", "identity", "variables_reset"}),
+        (InstanceFields, InstanceRequest, {"name", "interfaces", "basic_filters", "identity", "variables_reset"}),
         (InstanceChanges, InstanceUpdate, set()),
         (NodeFields, NodeBody, {"name"}),
         (DrainOptions, nodes.DrainBody, set()),

@@ -94,7 +94,7 @@ def gaps(wanted: Collection[str]) -> list[str]:
 
 
 def test_every_client_has_every_field():
-    set_by_fleet = {"interfaces", "identity", "variables_reset"}
+    set_by_fleet = {"interfaces", "basic_filters", "identity", "variables_reset"}
     found = gaps(InstanceRequest.model_fields.keys() - set_by_fleet)
 
     assert not found, "\n".join(found)

@@ -45,11 +45,11 @@ def simulated_drivers(settings: Settings, described: Iterable[SimulatedNode] = (
 
 
 def closed_networks_of(settings: Settings) -> tuple[str, ...]:
-    """A misspelled name would leave its network open, and a guest without networks gets the first unasked."""
-    further = {network.name for network in parse_networks(settings.node_networks)[1:]}
+    """A misspelled name would leave its network open."""
+    offered = {network.name for network in parse_networks(settings.node_networks)}
     for name in settings.node_closed_networks:
-        if name not in further:
-            raise invalid_setting(settings, "NODE_CLOSED_NETWORKS", f"{name} must be in NODE_NETWORKS, but not first")
+        if name not in offered:
+            raise invalid_setting(settings, "NODE_CLOSED_NETWORKS", f"{name} must be in NODE_NETWORKS")
     return settings.node_closed_networks
 
 

@@ -196,6 +196,8 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
             _resume_or_boot(attempt, job)
         elif job.running:
             driver.release_hold(uuid)
+        if job.running:
+            driver.renew_leases(uuid)
     except HypervisorError as error:
         if attempt.may_retry and not job.is_urgent:
             return attempt.retry(error.detail)

@@ -47,7 +47,7 @@ class NetworkAnswer(ResponseModel):
     second_range: str | None = source("network.second_range")
     exclude: list[str] = source("network.exclude", description="addresses and ranges that fleet does not hand out")
     namespaces: list[str] = Field(description="empty: all may join; a tenant sees only its own")
-    filter: bool = source("network.filter", description="applies only with a range")
+    filter: bool = source("network.filter", description="with a range the address filter, else the basic one")
     addresses_total: int | None = source(
         "room.total", None, "of the range with fewer free ones, without servers and exclusions; null without a range"
     )
@@ -64,7 +64,8 @@ class NetworkInterfaceAnswer(ResponseModel):
     state: ShownState = Field(description="`deleted` while its guest may still run on a lost node")
     addresses: list[str] = Field(description="automatic or named; if unfiltered, also those that it reports")
     automatic: bool = source("interface.automatic")
-    filtered: bool = source("interface.filtered")
+    filtered: bool = source("interface.filtered", description="by the address filter")
+    basic_filter: bool = source("interface.basic_filter")
 
 
 class InterfaceQuery(Paging):

@@ -119,7 +119,7 @@ class ShapeQuery(Paging):
         [], max_length=REQUESTED_MAX, description="a custom resource as `name=amount`; repeatable"
     )
     data_disk: list[str] = Field([], max_length=DATA_DISKS_MAX, description="a data disk as `pool=GiB`; repeatable")
-    network: list[Name] = Field([], max_length=NETWORKS_MAX, description="default: each node's first; repeatable")
+    network: list[Name] = Field([], max_length=NETWORKS_MAX, description="default: the first open one; repeatable")
     namespace: Name | None = Field(None, description="the admin may name another namespace")
 
 

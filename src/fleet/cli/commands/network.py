@@ -20,7 +20,16 @@ from fleet.client.routes import segment, without_none
 app = CommandGroup()
 COLUMNS: Final = ("name", "node_network", "subnet", "range", "addresses_used", "addresses_free", "namespaces")
 SECOND_COLUMNS: Final = ("second_subnet", "second_range")
-INTERFACE_COLUMNS: Final = ("instance_uuid", "name", "namespace", "state", "addresses", "automatic", "filtered")
+INTERFACE_COLUMNS: Final = (
+    "instance_uuid",
+    "name",
+    "namespace",
+    "state",
+    "addresses",
+    "automatic",
+    "basic_filter",
+    "filtered",
+)
 UNFILTERED_SHOWN: Final = 20
 LISTS: Final = ("dns", "exclude", "namespaces")
 CLEARABLE: Final = (*SETTINGS, *VERSIONS, *LISTS)
@@ -52,9 +61,7 @@ class NetworkOptions:
     namespace: Annotated[list[str] | None, Option(metavar="NAME", help="Only these can join it; repeatable")] = None
     filters: Annotated[
         bool | None,
-        Option(
-            "--filter/--no-filter", help="With a range: new guests send only from their own addresses; initially on"
-        ),
+        Option("--filter/--no-filter", help="Keep new guests from posing as another guest or a server; initially on"),
     ] = None
 
     def per_subnet(self) -> dict[str, list[str]]:
@@ -76,7 +83,7 @@ def create(
     on: Annotated[str, Option(metavar="NODE-NETWORK", help="The network of the nodes, as `fleet node show` lists it")],
     options: NetworkOptions,
 ) -> None:
-    """Define who may join a network of the nodes, and which addresses guests get there (admin only)."""
+    """Grant a network of the nodes to tenants, and define which addresses guests get there (admin only)."""
     settings = options.per_network() | subnet_changes({}, options.per_subnet())
     _print(cli, cli.api.networks.create(name, node_network=on, **settings).raw)
 
@@ -100,7 +107,7 @@ def show(cli: CliContext, name: Name) -> None:
         return
     unfiltered = cli.api.get_all(_interfaces_path(network.name), limit=UNFILTERED_SHOWN + 1, filtered=False)
     if unfiltered:
-        cli.output.text("\nThese interfaces are not filtered:")
+        cli.output.text("\nThese interfaces have no address filter:")
         cli.output.listing(unfiltered[:UNFILTERED_SHOWN], INTERFACE_COLUMNS[:-1])
     if len(unfiltered) > UNFILTERED_SHOWN:
         cli.output.text(f"There are more: fleet network interfaces {name} --unfiltered")
@@ -157,7 +164,7 @@ def delete(cli: CliContext, name: Name) -> None:
     network = cli.api.networks.get(name)
     cli.api.networks.delete(name)
     if network.namespaces:
-        warn(f"every namespace can now join {network.node_network}, unless it is a VLAN of sf_vlans")
+        warn(f"every namespace can now join {network.node_network} if that is NAT; a bridge is closed to tenants")
     if cli.output.is_human:
         cli.output.text(f"network {name} is deleted")
     else:
@@ -193,6 +200,6 @@ def _shown(cli: CliContext, network: Mapping[str, Any]) -> Mapping[str, Any]:
     if not network["second_subnet"]:
         fields = {name: value for name, value in fields.items() if not name.startswith("second_")}
     fields["namespaces"] = network["namespaces"] or "(all)"
-    if not network["range"]:
-        fields["filter"] = "no (it needs a range)"
+    if network["filter"] and not network["range"]:
+        fields["filter"] = "basic (the address filter needs a range)"
     return fields

@@ -72,7 +72,7 @@ REASONS: Final = ("resize", "migrate", "evacuate")
 HARDWARE_LIMITS: Final = ("gpus", CORES, HUGE_PAGES, CELL_MEMORY, LOCKED_MEMORY, "NUMA cells")
 CHANGEABLE: Final = ("cpus", "memory", "disk", "dedicated", "huge_pages", "node")
 NETWORK_HELP: Final = (
-    f"A network to join; repeatable; default: the node's first. The admin may add {', '.join(LISTS)} and "
+    f"A network to join; repeatable; default: the first open one. The admin may add {', '.join(LISTS)} and "
     "mac, as in lan,address=192.0.2.50/24,gateway=192.0.2.1"
 )
 CDROM_HELP: Final = "A CD-ROM for the first drive; repeat it for the second. Without --image, the root disk is blank"

@@ -42,13 +42,14 @@ def describe_fixed(fixed_addresses: Mapping[str, Mapping[str, Any]]) -> str:
 
 def describe_interface(interface: Mapping[str, Any]) -> str:
     floating = (f"floating {address}" for address in interface["floating"])
+    without_address_filter = "basic filter" if interface["basic_filter"] else "unfiltered"
     parts = [
         *interface["addresses"],
         *floating,
         *(f"gateway {address}" for address in interface["gateways"]),
         *(f"dns {address}" for address in interface["dns"]),
         interface["mac"],
-        "filtered" if interface["filtered"] else "unfiltered",
+        "filtered" if interface["filtered"] else without_address_filter,
     ]
     return f"{interface['network']}: {', '.join(parts)}"
 

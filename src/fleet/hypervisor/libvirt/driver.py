@@ -61,8 +61,8 @@ from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
 from fleet.hypervisor.libvirt.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
-from fleet.hypervisor.libvirt.network import filters
-from fleet.hypervisor.libvirt.network.bridges import same_bridge
+from fleet.hypervisor.libvirt.network import filters, leases
+from fleet.hypervisor.libvirt.network.bridges import bridged, same_bridge
 from fleet.hypervisor.libvirt.network.changes import NetworkChanges
 from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
@@ -109,7 +109,7 @@ class LibvirtHypervisor(Hypervisor):
     firmware_descriptors: Sequence[Path] = firmware.DESCRIPTOR_FOLDERS
     dedicated_cpus: frozenset[int] = frozenset()
     freeze_seconds: int = FREEZE_SECONDS
-    closed_networks: tuple[str, ...] = ()
+    closed_networks: tuple[str, ...] = ()  # besides the bridges
     tpm_files: TpmFiles | None = None  # None: those of `uri`
 
     def __post_init__(self) -> None:
@@ -231,15 +231,20 @@ class LibvirtHypervisor(Hypervisor):
                 features.append(Feature.SECURE_BOOT)
             if host.has_swtpm and self._tpm.files.is_usable():
                 features.append(Feature.TPM)
+            bridges = bridged(connection, self.networks)
             if filters.can_filter(self._libvirt, connection, host):
                 features.append(Feature.FILTER)
+                unfilterable = bridges.without_filter
+            else:
+                unfilterable = [one.name for one in self.networks if one.kind != NetworkKind.USER]
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
                 features.append(Feature.SNAPSHOTS)
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),
                 user_networks=tuple(name for name, (kind, _) in networks.items() if kind == NetworkKind.USER),
-                closed_networks=self.closed_networks,
+                closed_networks=tuple(dict.fromkeys([*bridges.names, *self.closed_networks])),
+                unfilterable_networks=tuple(unfilterable),
                 absent_default=tuple(one.name for one in self.networks[:1] if one.name not in networks),
                 same_bridge=same_bridge(connection, self.networks),
                 machines=host.machines,
@@ -560,6 +565,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def release_hold(self, uuid: str) -> None:
         self._link.on_domain(uuid, partial(arrival.release, self._libvirt), lane=LibvirtLane.STEER)
+
+    def renew_leases(self, uuid: str) -> None:
+        self._link.on_domain(uuid, partial(leases.renew, self._libvirt), lane=LibvirtLane.STEER)
 
     def release_on_receipt(self, uuid: str) -> None:
         arrival.release_on_receipt(self._link, self._storage, uuid)

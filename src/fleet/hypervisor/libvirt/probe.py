@@ -53,7 +53,9 @@ def starts_plain_guest(
         boot=None,
         own_disk=False,
         had_tpm=False,
-        interfaces=tuple(Interface(mac=one.mac, filtered=one.filtered) for one in failed.interfaces),
+        interfaces=tuple(
+            Interface(mac=one.mac, filtered=one.filtered, basic_filter=one.basic_filter) for one in failed.interfaces
+        ),
         ssh_keys=(),
         user_data="",
         request={},

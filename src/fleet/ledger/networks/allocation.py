@@ -90,6 +90,7 @@ def with_addresses(batch: Batch, plans: Sequence[Plan]) -> Sequence[Plan]:
             completed.append(replace(plan, instance=replace(plan.instance, request=request), joins=None))
         else:  # it has waited, so its row exists; it has no charge that would have to be locked first
             patch = request.model_dump(mode="json", include={"networks", "interfaces"}, exclude_defaults=True)
+            patch["basic_filters"] = request.basic_filters or None  # None removes the key
             SET_INTERFACES.run(batch.connection, uuid=plan.growth.instance_uuid, patch=to_json(patch))
             completed.append(replace(plan, joins=None))
     return completed

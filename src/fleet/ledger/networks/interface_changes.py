@@ -28,10 +28,12 @@ from fleet.model.errors import Conflict
 from fleet.model.input_errors import invalid
 from fleet.model.instances.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.networks.basic_filters import with_basic_filter
 from fleet.model.networks.cluster_network import Networks
 from fleet.model.networks.fixed_addresses import names_only_mac
 from fleet.model.networks.inheritance import with_named
 from fleet.model.networks.interface_update import (
+    ADDRESS_FIELDS,
     STORED_FIELDS,
     InterfaceUpdate,
     named_anew,
@@ -44,7 +46,7 @@ from fleet.model.nodes.features import Feature
 from fleet.model.nodes.node import Offer
 from fleet.model.rate_limits import require_enforceable
 from fleet.model.request import parse_stored_request
-from fleet.names import qualified
+from fleet.names import SYSTEM, qualified
 
 WORKER = Sql("SELECT worker FROM nodes WHERE id = :node_id")
 HELD = Sql(f"""
@@ -73,6 +75,8 @@ def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) ->
             raise not_open(instance.namespace, as_given)
         if bypasses(recorded, instance.namespace, name, offer):
             raise second_name(as_given)
+        if worker and instance.namespace != SYSTEM and name not in offer.user_networks:
+            request = with_basic_filter(request, name, is_on=True)
     if joined:
         _require_confirmed(conn, instance, joined)
         request = allocation.join(conn, instance.uuid, instance.namespace, request, joined)
@@ -83,7 +87,7 @@ def reserve(conn: Connection, instance: InstanceView, given: InterfaceUpdate) ->
     after = without_fields(instance.request, STORED_FIELDS)
     after |= only_fields(request.stored(), STORED_FIELDS)
     if worker and after != instance.request:
-        _require_able(worker, instance, after, joined)
+        _require_able(worker, instance, after, present)
     _reserve_named(conn, instance, after, joined)
     former_addresses.hold(conn, instance.uuid, instance.request, after)
     _reserve_floating(conn, instance, wanted.floating_addresses, networks)
@@ -100,20 +104,22 @@ def require_changeable(conn: Connection, instance: InstanceView, after: StoredRe
         raise Conflict("fleet does not manage the interfaces of an adopted guest", state=state)
     if charges != 1:
         raise Conflict("the instance is being moved, or has no node; change its interfaces later", state=state)
+    # stored(0.1.0): its guests have other MAC addresses than their requests say, and would get other DHCP leases.
+    is_version_1 = bool(instance.guest.get("machine")) and seed_version_of(instance.guest) < DERIVED_MACS_VERSION
+    if only_fields(before, ADDRESS_FIELDS) == only_fields(after, ADDRESS_FIELDS) and not is_version_1:
+        return  # only a basic filter changes
     keeps_addresses = held_addresses(before) == held_addresses(after)
     if "interfaces" in before and before.get("networks") == after.get("networks") and keeps_addresses:
         return  # its devices and addresses stay, and its seed follows at its next start
     if state != InstanceState.STOPPED or instance.rescue is not None:
         stop = f"fleet instance stop {qualified(instance.namespace, instance.name)} --wait"
-        problem = (
-            "only a stopped guest can change its networks or addresses, or get its first filter or change of servers"
-        )
+        first_change = "its first address filter or change of servers"
+        problem = f"only a stopped guest can change its networks or addresses, or get {first_change}"
         raise Conflict(f"{problem}: {stop}", state=state)
     for operation in operations.unfinished(conn, instance.uuid):
         problem = f"the instance has an unfinished {operation.kind}; change its networks when that has ended"
         raise Conflict(problem, state=state, operation=operation.uuid)
-    # stored(0.1.0): its guests would get other MAC addresses and DHCP leases.
-    if instance.guest.get("machine") and seed_version_of(instance.guest) < DERIVED_MACS_VERSION:
+    if is_version_1:
         raise Conflict("a guest that fleet 0.1.0 has made cannot change its networks; a fork of it can", state=state)
 
 
@@ -157,18 +163,23 @@ def _require_confirmed(conn: Connection, instance: InstanceView, joined: Sequenc
 
 
 def _require_able(
-    worker: Mapping[str, Any], instance: InstanceView, after: StoredRequest, joined: Sequence[str]
+    worker: Mapping[str, Any], instance: InstanceView, after: StoredRequest, present: Sequence[str]
 ) -> None:
     offer = Offer.reported(worker)
+    had_basic_filter = {one.mac for one in interfaces_of(instance.uuid, instance.request) if one.basic_filter}
     for interface in interfaces_of(instance.uuid, after):
-        name = interface.network
-        if name in joined and name not in offer.networks:
+        name = interface.network or present[0]
+        if name not in present and name not in offer.networks:
             raise Conflict(f"the instance's node has no network {name}; check the name, or migrate the instance first")
         named = after.get("fixed_addresses", {}).get(name)
         is_possible = not named or names_only_mac(named)
         if name in offer.user_networks and (interface.addresses or not is_possible):
             raise Conflict(f"{name} is a `user` network on the instance's node, which chooses the addresses itself")
-        if interface.filtered and Feature.FILTER not in offer.features:
+        gains_basic_filter = interface.basic_filter and interface.mac not in had_basic_filter
+        if gains_basic_filter and name in offer.user_networks:
+            raise Conflict(f"{name} is a `user` network on the instance's node, which needs no filter")
+        lacks_basic_filter = gains_basic_filter and name in offer.unfilterable_networks
+        if lacks_basic_filter or (interface.filtered and Feature.FILTER not in offer.features):
             raise Conflict(f"the instance's node cannot filter on {name}; migrate the instance first", feature="filter")
     require_enforceable(after, worker)
 

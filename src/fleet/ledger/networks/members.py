@@ -25,6 +25,7 @@ _COLUMNS = f"""
     i.uuid, i.namespace, i.name, {SHOWN_STATE} AS state, JSON_EXTRACT(i.request, '$.networks') AS networks,
     JSON_EXTRACT(i.request, '$.fixed_addresses') AS fixed_addresses,
     JSON_EXTRACT(i.request, '$.interfaces') AS interfaces, JSON_EXTRACT(i.request, '$.identity') AS identity,
+    JSON_EXTRACT(i.request, '$.basic_filters') AS basic_filters,
     JSON_EXTRACT(i.guest, '$.addresses') AS reported, JSON_EXTRACT(i.guest, '$.networks') AS present
 """
 # A deleted instance counts while its guest may still run.
@@ -160,6 +161,7 @@ def _member(row: Record, network: ClusterNetwork) -> Member:
             "networks": json.loads(row["networks"] or "[]"),
             "fixed_addresses": json.loads(row["fixed_addresses"] or "{}"),
             "interfaces": json.loads(row["interfaces"] or "{}"),
+            "basic_filters": json.loads(row["basic_filters"] or "[]"),
             "identity": json.loads(row["identity"] or "{}"),
         },
     )

@@ -185,7 +185,7 @@ class NodeKeys(ReservationKeys):
     ceph_fleet_id: str = key("", _FLEET_ID, "marks this fleet's RBD images; the same on all nodes, and never changed")
     node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
     node_closed_networks: tuple[str, ...] = key(
-        "", _NETWORK_NAMES, "those of NODE_NETWORKS that tenants can join only through a cluster network"
+        "", _NETWORK_NAMES, "those of NODE_NETWORKS that, like every bridge, tenants can join only once granted"
     )
     node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
     node_idle_cpu_percent: Decimal = key(

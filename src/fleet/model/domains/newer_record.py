@@ -22,7 +22,7 @@ from fleet.model.input_errors import invalid
 from fleet.model.instances.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
-from fleet.model.networks.interface_update import STORED_FIELDS, InterfaceUpdate
+from fleet.model.networks.interface_update import ADDRESS_FIELDS, STORED_FIELDS, InterfaceUpdate
 from fleet.model.request import parse_stored_request
 from fleet.model.storage.disk_change import DISK_KINDS
 from fleet.model.virtual_hardware import has_blank_disk
@@ -63,7 +63,7 @@ def request_with(stored: StoredRequest, record: DomainRecord) -> StoredRequest:
     if is_later(record, REVISION_MAX):
         raise invalid("revision", "is no time")
     # Each change of an instance's networks gives it `interfaces`.
-    fields = _UPDATED_FIELDS if record.request.get("interfaces") else _UPDATED_FIELDS - STORED_FIELDS
+    fields = _UPDATED_FIELDS if record.request.get("interfaces") else _UPDATED_FIELDS - ADDRESS_FIELDS
     request = without_fields(stored, fields)
     request |= only_fields(record.request, fields)
     request["name"] = record.name

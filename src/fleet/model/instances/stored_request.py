@@ -33,6 +33,7 @@ class StoredRequest(TypedDict, total=False, closed=True):
     networks: Sequence[str]
     fixed_addresses: Mapping[str, Mapping[str, Any]]
     interfaces: Mapping[str, Mapping[str, Any]]
+    basic_filters: Sequence[int]
     identity: Mapping[str, Any]
     tags: Mapping[str, str]
     notes: str

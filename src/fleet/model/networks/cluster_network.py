@@ -84,7 +84,9 @@ class ClusterNetwork(StrictModel):
     dns: DnsServers = Field(default_factory=list)
     exclude: Exclusions = Field(default_factory=list, description="Addresses and ranges that fleet does not hand out")
     namespaces: Namespaces = Field(default_factory=list, description="Only these can join it; empty: all")
-    filter: bool = Field(default=True, description="With a range: new interfaces can send only from their addresses")
+    filter: bool = Field(
+        default=True, description="New interfaces get a filter: with a range the address filter, else tenants the basic"
+    )
 
     @pydantic.field_validator("second_subnet")
     @classmethod

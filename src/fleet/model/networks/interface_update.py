@@ -10,14 +10,17 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import invalid
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.networks.address_range import version_of
+from fleet.model.networks.basic_filters import with_basic_filter
 from fleet.model.networks.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.networks.interface_settings import Floating, InterfaceSettings
 from fleet.model.networks.interfaces import held_addresses
 from fleet.model.networks.network import NETWORKS_MAX
 from fleet.model.request import InstanceRequest, Name, Networks
 
-STORED_FIELDS: Final = frozenset({"networks", "fixed_addresses", "interfaces"})  # they are valid only together
+ADDRESS_FIELDS: Final = frozenset({"networks", "fixed_addresses", "interfaces"})  # they are valid only together
+STORED_FIELDS: Final = ADDRESS_FIELDS | {"basic_filters"}
 ADMIN_FIELDS: Final = ("fixed_addresses", "floating_addresses", "filters")
+UNNAMED: Final = "(first)"  # the network of a guest that names none
 _BY_NETWORK: Final = Field(max_length=NETWORKS_MAX, fail_fast=True)
 
 
@@ -100,7 +103,15 @@ def with_networks(request: InstanceRequest, present: Sequence[str], wanted: Inte
             require_hosts(fixed)
         except ValueError as error:
             raise invalid("fixed_addresses", str(error)) from None
-    return request.model_copy(update={"networks": names, "fixed_addresses": fixed, "interfaces": interfaces})
+    slots = {one.slot for one in interfaces.values()}
+    return request.model_copy(
+        update={
+            "networks": names,
+            "fixed_addresses": fixed,
+            "interfaces": interfaces,
+            "basic_filters": [slot for slot in request.basic_filters if slot in slots],
+        }
+    )
 
 
 def _without_replaced(settings: InterfaceSettings, old: FixedAddresses, new: FixedAddresses) -> InterfaceSettings:
@@ -116,18 +127,19 @@ def _without_replaced(settings: InterfaceSettings, old: FixedAddresses, new: Fix
 
 
 def with_filters(request: InstanceRequest, wanted: InterfaceUpdate) -> InstanceRequest:
+    """An interface with an address gets the address filter, and any other the basic one."""
     interfaces = dict(request.interfaces)
     addressed = {network for network, _ in held_addresses(request.stored())}
     for name in sorted({*wanted.filters, *wanted.floating_addresses}):
         before = interfaces.get(name, InterfaceSettings())
-        filtered = wanted.filters.get(name, before.filtered)
+        filtered = before.filtered
+        if name in wanted.filters:
+            filtered = wanted.filters[name] and name in addressed
+            if not filtered:
+                request = with_basic_filter(request, name, is_on=wanted.filters[name])
         floating = wanted.floating_addresses.get(name, before.floating)
-        if filtered and name not in addressed:
-            raise invalid(
-                "filters", f"the interface on {name} has no automatic or fixed address, so nothing would pass"
-            )
         if not filtered and not set(floating).issubset(before.floating):
-            raise invalid("floating_addresses", f"the interface on {name} has no filter, so any address passes")
+            raise invalid("floating_addresses", f"the interface on {name} has no address filter, so any address passes")
         if (filtered, floating) != (before.filtered, before.floating):
             interfaces[name] = before.model_copy(update={"filtered": filtered, "floating": floating})
     return request.model_copy(update={"interfaces": interfaces})
@@ -136,9 +148,16 @@ def with_filters(request: InstanceRequest, wanted: InterfaceUpdate) -> InstanceR
 def interface_values(stored: StoredRequest) -> dict[str, Any]:
     """Return the fields of `InterfaceUpdate` as the request has them."""
     interfaces = stored.get("interfaces", {})
+    filters: dict[str, bool | str] = {}
+    for position, name in enumerate(stored.get("networks") or [UNNAMED]):
+        settings = interfaces.get(name, {})
+        if settings.get("filtered"):
+            filters[name] = True
+        elif settings.get("slot", position) in stored.get("basic_filters", ()):
+            filters[name] = "basic"
     return {
         "networks": list(stored.get("networks", ())),
         "fixed_addresses": stored.get("fixed_addresses", {}),
         "floating_addresses": {name: one["floating"] for name, one in interfaces.items() if one.get("floating")},
-        "filters": {name: True for name, one in interfaces.items() if one.get("filtered")},
+        "filters": filters,
     }

@@ -45,7 +45,8 @@ class Interface:
     network: str = ""  # empty: the node's first
     slot: int | None = None  # None: its seed is of version 2 or 3, where the position counts
     automatic: bool = False  # fleet has chosen one of its addresses
-    filtered: bool = False
+    filtered: bool = False  # by the address filter, which has all rules of the basic one
+    basic_filter: bool = False
     floating: tuple[str, ...] = ()
 
     def has_in_subnet(self, gateway: str) -> bool:
@@ -83,6 +84,7 @@ def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
             slot=slot if by_network else None,
             automatic=bool(automatic.get("addresses")),
             filtered=settings.get("filtered", False),
+            basic_filter=slot in request.get("basic_filters", ()),
             floating=tuple(settings.get("floating", ())),
         )
         interfaces.append(interface)

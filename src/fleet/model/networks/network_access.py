@@ -1,11 +1,14 @@
 """Who may join a network, what that needs of a node, and where a guest without named networks may move.
 
-| the node network has            | who may join it    | a move may bring a guest     |
-|---------------------------------|--------------------|------------------------------|
-| no record                       | all                | onto it and off it           |
-| no record, and a node closes it | `system`           | neither: it is no default    |
-| a record with a range           | all                | only off it                  |
-| a record with namespaces        | those              | neither onto it nor off it   |
+| the node network has            | who may join it    | a move may bring a guest        |
+|---------------------------------|--------------------|---------------------------------|
+| no record                       | all                | onto it and off it              |
+| no record, and a node closes it | `system`           | off it; one of `system` onto it |
+| a record without either below   | all                | onto it and off it              |
+| a record with a range           | all                | only off it                     |
+| a record with namespaces        | those              | neither onto it nor off it      |
+
+A node closes each of its bridges.
 
 A node may have a second name for the bridge of a network with a range or with namespaces. No guest may join under that
 name. Only if the name has such a record too, it is open to the namespaces that both records admit.
@@ -17,6 +20,7 @@ from typing import Any
 
 from fleet.model.errors import Forbidden
 from fleet.model.networks.address_range import version_of
+from fleet.model.networks.basic_filters import has_basic_filter, with_basic_filter
 from fleet.model.networks.cluster_network import ClusterNetwork, Networks
 from fleet.model.networks.fixed_addresses import FixedAddresses, without_prefix
 from fleet.model.networks.inheritance import inherited, leaves_to_network
@@ -53,6 +57,15 @@ def may_join(networks: Networks, namespace: str | None, name: str, closed: Colle
     return namespace == SYSTEM or name not in closed
 
 
+def first_open(networks: Networks, namespace: str | None, offer: Offer) -> str | None:
+    """Return the network that a create without networks takes on a node. The first counts even while it is down."""
+    if may_join(networks, namespace, offer.default_network, offer.closed_networks):
+        return offer.default_network
+    closed = set(offer.closed_networks)
+    open_names = (name for name in offer.networks if may_join(networks, namespace, name, closed))
+    return next((name for name in open_names if not bypasses(networks, namespace, name, offer)), None)
+
+
 def bypasses(networks: Networks, namespace: str | None, name: str, offer: Offer) -> bool:
     """Whether a guest under this name would get round the cluster network of the same bridge."""
     others = guarded_on_bridge(networks, name, offer)
@@ -72,13 +85,25 @@ def second_name(name: str) -> Forbidden:
 
 
 def not_open(namespace: str | None, name: str) -> Forbidden:
-    advice = "`fleet network list` shows the cluster networks that it may join"
+    advice = "`fleet network list` shows those that the admin has granted"
     return Forbidden(f"network {name} is not open to namespace {namespace}; {advice}")
 
 
 def lacks_filter(network: ClusterNetwork, offer: Offer) -> bool:
     """Whether a new interface on the network gets a filter that the node cannot apply."""
     return network.range is not None and network.filter and Feature.FILTER not in offer.features
+
+
+def lacks_basic_filter(request: InstanceRequest, name: str, offer: Offer) -> bool:
+    return name in offer.unfilterable_networks and has_basic_filter(request, name)
+
+
+def may_move_to_default(networks: Networks, namespace: str | None, present: str, offer: Offer) -> bool:
+    """Whether a move may bring a guest that names no network onto the first one of this node."""
+    default = offer.default_network
+    if default == present:
+        return True
+    return may_change(networks, present, default) and may_join(networks, namespace, default, offer.closed_networks)
 
 
 def may_change(networks: Networks, old: str, new: str) -> bool:
@@ -105,6 +130,8 @@ def with_interface(
 ) -> InstanceRequest:
     """Return the request after the join. It names the network, so that the guest stays on it wherever it moves."""
     name = network.node_network
+    if not network.filter:
+        request = with_basic_filter(request, name, is_on=False)
     named = request.fixed_addresses.get(name, FixedAddresses())
     inherits = leaves_to_network(named, network)
     if request.external or not (network.is_guarded or inherits):

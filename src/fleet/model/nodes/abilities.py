@@ -11,6 +11,7 @@ class Abilities:
     networks: tuple[str, ...] = ()  # the default network comes first
     user_networks: tuple[str, ...] = ()
     closed_networks: tuple[str, ...] = ()
+    unfilterable_networks: tuple[str, ...] = ()  # as in `Offer`
     absent_default: tuple[str, ...] = ()  # the default network, while it is down
     same_bridge: tuple[str, ...] = ()  # as in `Offer`
     machines: tuple[str, ...] = ()

@@ -61,6 +61,7 @@ class Offer:
     user_networks: tuple[str, ...] = ()  # those of `networks` on which QEMU chooses the guest's address
     cpu_features: tuple[str, ...] = ()  # empty: unknown
     closed_networks: tuple[str, ...] = ()  # tenants need a cluster network on them
+    unfilterable_networks: tuple[str, ...] = ()  # guests reach each other there, but libvirt can bind no filter
     absent_default: tuple[str, ...] = ()  # its first network, while that is down and so not in `networks`
     same_bridge: tuple[str, ...] = ()  # for each bridge with several names: these names, separated by commas
     worker_lacks: tuple[str, ...] = ()  # stored(0.5.0): see `placement/retired_features.py`

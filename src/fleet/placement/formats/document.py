@@ -39,7 +39,8 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
 CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
-ONLY_IF_SET: Final = ("closed_networks", "absent_default", "same_bridge", "worker_lacks")  # of an offer; rare
+# Of an offer.
+ONLY_IF_SET: Final = ("closed_networks", "unfilterable_networks", "absent_default", "same_bridge", "worker_lacks")
 UNUSED_BY_STAGES: Final = ("second_subnet", "second_gateway", "second_range", "exclude")  # of a cluster network
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
@@ -211,6 +212,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     features: list[str] = Field(default_factory=list)
     user_networks: list[str] = Field(default_factory=list)
     closed_networks: list[str] = Field(default_factory=list)
+    unfilterable_networks: list[str] = Field(default_factory=list)
     absent_default: list[str] = Field(default_factory=list)
     same_bridge: list[str] = Field(default_factory=list)
     cpu_features: list[str] = Field(default_factory=list)

@@ -1,11 +1,19 @@
 """network_access: keep the nodes on which the instance may be on its networks, or else on the node's first one.
 
-It applies only to cluster networks, and to networks that a node closes to tenants.
+It applies only to cluster networks, to networks that a node closes to tenants, and to those that it cannot filter.
 """
 
 from collections.abc import Callable
 
-from fleet.model.networks.network_access import bypasses, lacks_filter, may_change, may_join, networks_on
+from fleet.model.networks.network_access import (
+    bypasses,
+    lacks_basic_filter,
+    lacks_filter,
+    may_change,
+    may_join,
+    may_move_to_default,
+    networks_on,
+)
 from fleet.model.nodes.node import Offer
 from fleet.placement import retired_features
 from fleet.placement.fleet_columns import FleetColumns
@@ -20,7 +28,9 @@ UNKNOWN = DropReason("first_network_unknown", "its worker has not said whether i
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
-    if not frame.nodes.offers or not (frame.config.networks or query.request.networks):
+    if not frame.nodes.offers:
+        return None
+    if not (frame.config.networks or query.request.networks or any(map(_restricts, frame.nodes.offers))):
         return None
     instance = frame.instances.get(query.request.instance or "")
     home = frame.nodes.index.get(instance.node or "") if instance else None
@@ -39,6 +49,10 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     return dropped or None
 
 
+def _restricts(offer: Offer) -> bool:
+    return bool(offer.unfilterable_networks) or offer.default_network in offer.closed_networks
+
+
 def _has_guarded_default(frame: FleetColumns) -> bool:
     defaults = (frame.config.networks.get(offer.default_network) for offer in frame.nodes.offers)
     return any(network is not None and network.is_guarded for network in defaults)
@@ -52,6 +66,8 @@ def why_no_join(query: PlacementQuery, frame: FleetColumns, offer: Offer) -> Dro
         if bypasses(networks, query.namespace, name, offer):
             return SECOND_NAME
         record = networks.get(name)
+        if (record is None or record.filter) and lacks_basic_filter(query.request, name, offer):
+            return UNABLE
         gets_interface = record is not None and record.range is not None and not query.request.external
         if gets_interface and (name in offer.user_networks or lacks_filter(networks[name], offer)):
             return UNABLE
@@ -71,13 +87,17 @@ def _why_no_move(query: PlacementQuery, frame: FleetColumns, home: int, offer: O
     stays = request.networks or request.present_network in offer.networks
     if not (stays or may_change(networks, present, offer.default_network)):
         return CHANGES
+    has_network = stays or present in offer.networks
+    if not (has_network or may_move_to_default(networks, query.namespace, present, offer)):
+        return CLOSED
     before = request.networks or [present]
     after = before if stays else [offer.default_network]
     for name in after:
         is_there_already = name in before and bypasses(networks, query.namespace, name, at_home)
         if bypasses(networks, query.namespace, name, offer) and not is_there_already:
             return SECOND_NAME
-    return None
+    arrives_on = before if has_network else after
+    return UNABLE if any(lacks_basic_filter(request, name, offer) for name in arrives_on) else None
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
@@ -85,6 +105,7 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
 
 
 _NODE = {"worker": True, "networks": ["lan", "trunk-20"], "closed_networks": ["trunk-20"]}
+_BRIDGE = {"worker": True, "networks": ["lan"], "closed_networks": ["lan"]}
 _RESTRICTED = [{"name": "prod", "node_network": "lan", "namespaces": ["shop"]}]
 _WITH_RANGE = [{"name": "prod", "node_network": "lan", "subnet": "192.0.2.0/24", "range": "192.0.2.50-192.0.2.99"}]
 
@@ -97,6 +118,14 @@ STAGE = Filter(
     examples=(
         Example("a network without a record", request={"namespace": "ci", "networks": ["lan"]}, node=_NODE),
         Example("a VLAN without a record", CLOSED, request={"namespace": "ci", "networks": ["trunk-20"]}, node=_NODE),
+        Example("the first network is a bridge without a record", CLOSED, request={"namespace": "ci"}, node=_BRIDGE),
+        Example("the same for the admin", request={"namespace": "system"}, node=_BRIDGE),
+        Example(
+            "the basic filter, on a network that takes none",
+            UNABLE,
+            request={"namespace": "ci", "basic_filters": [0]},
+            node={**_NODE, "unfilterable_networks": ["lan"]},
+        ),
         Example(
             "the first network is its namespace's", request={"namespace": "shop"}, node=_NODE, networks=_RESTRICTED
         ),

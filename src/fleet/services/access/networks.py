@@ -140,8 +140,12 @@ def _obstacles(ctx: Context, network: ClusterNetwork) -> list[str]:
         warnings += [f"{found}; {second_names.REMEDY}" for found in second_names.of(ctx.database, name)]
     if any(lacks_filter(network, offer) for offer in having):
         warnings.append("nodes that lack the feature `filter` get no new guest on this network")
+    elif network.filter and any(name in offer.unfilterable_networks for offer in having):
+        warnings.append(
+            "nodes that cannot filter on this network get no new guest of a tenant, unless its filter is off"
+        )
     if network.subnet and not network.range:
-        warnings.append("it has no range, so its guests get no address and no filter")
+        warnings.append("it has no range, so its guests get no address and no address filter")
     awaited = unknown_guests.nodes_on(ctx.database, network) if network.range else []
     if awaited:
         warnings.append(f"{unknown_guests.refusal(network).detail}; it waits for {', '.join(awaited)}")

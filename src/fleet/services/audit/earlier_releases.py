@@ -26,6 +26,7 @@ REQUEST_FIELDS: Final = {
     "r0022": ("dedicated", "huge_pages_mb", "data_disks", "custom_resources"),
     "r0027": ("pool", "interfaces", "shutdown_seconds", "disk_iops", "disk_rate_mb", "network_rate_mb"),
     "r0035": ("cdroms", "virtual_hardware", "snapshot_policy", "identity", "variables_reset", "notes", "stopped"),
+    "r0044": ("basic_filters",),
 }
 MANIFEST_FORMATS: Final = {1: "r0017", 2: "r0022", 3: "r0035", 4: "r0035", 5: "r0040"}
 TODAYS_GUESTS_SINCE: Final = "r0035"  # stored(0.4.0): it knows neither today's seeds nor today's filters

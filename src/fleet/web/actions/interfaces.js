@@ -16,11 +16,11 @@ const NAME_LIST = { ...NAMES, wide: true };
 function presentValues(instance, nameOf) {
   const fixed = Object.entries(instance.fixed_addresses).map(([network, one]) => [nameOf(network), one]);
   const fixedText = FIXED_ADDRESSES.show(Object.fromEntries(fixed));
-  const addressed = instance.interfaces.filter(({ addresses }) => addresses.length > 0);
+  const isFiltered = (one) => one.filtered || one.basic_filter;
   return {
     networks: instance.networks.map(nameOf),
     fixed: fixedText ? FIXED_ADDRESSES.parse(fixedText) : {},
-    filters: Object.fromEntries(addressed.map(({ network, filtered }) => [nameOf(network), filtered])),
+    filters: Object.fromEntries(instance.interfaces.map((one) => [nameOf(one.network), isFiltered(one)])),
   };
 }
 
@@ -37,7 +37,7 @@ const adminFields = ({ fixed, filters }) => [
     label: `Filter on ${network}`,
     type: FLAG,
     value,
-    hint: "The guest sends only from its own addresses. A router needs it off.",
+    hint: "The guest cannot pose as another guest or a server. A router needs it off.",
   })),
 ];
 

@@ -41,13 +41,14 @@ const settingFields = (network) =>
     { name: "second_gateway", label: "Second gateway" },
     { name: "second_range", label: "Second range", type: LONG_TEXT },
     { name: "exclude", label: "Excluded", type: NAMES, hint: "Addresses and ranges that no guest gets." },
-    { name: "filter", label: "Filter", type: FLAG, hint: "With a range: guests send only from their own addresses." },
+    { name: "filter", label: "Filter", type: FLAG, hint: "Guests cannot pose as another guest or a server." },
   ].map((field) => ({ ...field, value: network[field.name] ?? undefined }));
 
 const consequences = ({ namespaces, range, filter }) => [
   el("p", namespaces?.length ? `Only ${namespaces.join(", ")} can join it.` : "Every namespace can join it."),
   el("p", range ? "A guest that joins gets an address of each range." : "fleet gives out no addresses."),
-  !(range && filter) && notice("warn", "A guest that joins is not filtered: it can take any address, and answer DHCP."),
+  filter && !range && el("p", "A tenant's guest that joins gets the basic filter. It can still take any IP address."),
+  !filter && notice("warn", "A guest that joins is not filtered: it can take any address, and answer DHCP."),
 ];
 
 function createNetwork() {
@@ -87,7 +88,7 @@ const deleteNetwork = ({ name, node_network: nodeNetwork, namespaces }) => ({
   danger: true,
   preview: () => [
     namespaces.length > 0 &&
-      notice("warn", `Every namespace can then join ${nodeNetwork}, unless it is a VLAN of sf_vlans.`),
+      notice("warn", `If ${nodeNetwork} is a NAT network, every namespace can then join it. A bridge is closed.`),
     el("p", `None of its addresses may be in use. The nodes keep their network ${nodeNetwork}.`),
   ],
   async run(_, { signal }) {

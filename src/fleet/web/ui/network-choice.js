@@ -32,7 +32,7 @@ async function offeredNetworks() {
 }
 
 function noteOfCreate(networks) {
-  const fallback = `${networks.length ? "If you tick none, the" : "The"} guest joins its node's default network.`;
+  const fallback = `${networks.length ? "If you tick none, the" : "The"} guest joins the first network open to it.`;
   return [fallback, networks.length > NETWORKS_SHOWN && " Type the names of others under “More network options”."];
 }
 

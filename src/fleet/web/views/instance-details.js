@@ -16,8 +16,8 @@ function fixedAddresses(network, fixed) {
   return [el("p", el("b", network)), settings];
 }
 
-const networkInterface = (network, { addresses, floating, filtered, gateways, dns }) => [
-  el("p", el("b", network), filtered ? ", filtered" : ", unfiltered"),
+const networkInterface = (network, { addresses, floating, filtered, basic_filter: hasBasic, gateways, dns }) => [
+  el("p", el("b", network), filtered ? ", filtered" : hasBasic ? ", basic filter" : ", unfiltered"),
   addresses.map((address) => el("p", copyable(address))),
   floating.map((address) => el("p", "floating ", copyable(address))),
   gateways.map((address) => el("p", `gateway ${address}`)),

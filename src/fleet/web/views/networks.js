@@ -27,7 +27,7 @@ const FILTERED = { filtered: "true", unfiltered: "false" };
 const lines = (...texts) => texts.filter(Boolean).map((text) => el("p", copyable(text)));
 const members = ({ namespaces }) => (namespaces.length ? el("div.row", namespaces.map(namespaceLink)) : "all");
 const filterBadge = (isOn) => (isOn ? badge("filtered", "good") : badge("unfiltered", "warn"));
-const newGuests = ({ range, filter }) => filterBadge(range && filter);
+const newGuests = ({ range, filter }) => (filter && !range ? badge("basic filter") : filterBadge(filter));
 
 function rangeUse({ range, addresses_used: used, addresses_total: total }) {
   if (!range) return el("small", "no range");
@@ -50,7 +50,7 @@ export const networksView = () => [
     seconds: 5,
     load: (cursor) => get("/networks", { limit: 25, cursor }),
     draw: networkTable,
-    none: "No cluster networks found. A guest joins its node's first network.",
+    none: "No cluster networks found. Tenants can join only NAT networks.",
   }),
 ];
 
@@ -60,7 +60,7 @@ const interfaceTable = (interfaces) =>
     Namespace: session?.admin && ((one) => one.namespace),
     State: (one) => badge(one.state),
     Addresses: (one) => [one.addresses.map(copyable), one.automatic && el("small", "automatic")],
-    Filter: (one) => filterBadge(one.filtered),
+    Filter: (one) => (one.basic_filter && !one.filtered ? badge("basic filter") : filterBadge(one.filtered)),
   });
 
 export function networkView(name) {

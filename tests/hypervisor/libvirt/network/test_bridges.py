@@ -1,4 +1,4 @@
-"""Second names of a bridge, as a real libvirt defines its networks."""
+"""Bridges and their second names, as a real libvirt defines its networks."""
 
 from pathlib import Path
 
@@ -8,6 +8,7 @@ from fleet.agent.checks.host_check import check_host
 from fleet.config import load_settings
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.system_libvirt import system_libvirt
+from tests.provision import IPTABLES, required
 
 pytestmark = pytest.mark.system
 
@@ -38,3 +39,21 @@ def test_node_reports_the_names_that_lead_to_one_bridge(host_packages, hosts_fol
 
     assert [text.partition(" are ")[0] for text in found] == ["lan and old and wrapped", "own and raw"]
     assert abilities.same_bridge == ("lan,old,wrapped", "own,raw")
+
+
+def test_node_closes_every_network_that_leads_to_a_link_of_the_host(host_packages, hosts_folder):
+    required(IPTABLES)
+    definitions = DEFINITIONS | {
+        "default": "<forward mode='nat'/><ip address='198.51.100.1' prefix='24'/>",
+        "macvtap": "<forward mode='bridge'><interface dev='eth9'/></forward>",
+    }
+    networks = ",".join(["lan=bridge:br0", "out=user", *(f"{name}=libvirt:{name}" for name in definitions)])
+    with system_libvirt(host_packages, hosts_folder) as (_, uri):
+        connection = load_binding(host_packages).open(uri)
+        for name, body in definitions.items():
+            connection.networkDefineXML(f"<network><name>{name}</name>{body}</network>")
+
+        abilities = open_driver(uri, hosts_folder / "node", networks=networks).abilities()
+
+    assert abilities.closed_networks == ("lan", "wrapper", "ten", "twenty", "macvtap")
+    assert abilities.unfilterable_networks == ("ten", "twenty", "macvtap")

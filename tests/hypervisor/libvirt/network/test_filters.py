@@ -7,7 +7,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.libvirt.xml.filters import FILTERS, put_filter
+from fleet.hypervisor.libvirt.xml.filters import BASIC, FILTERS, put_filter
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.networks.interfaces import Interface, interfaces_of
 from fleet.model.nodes.features import Feature
@@ -62,9 +62,20 @@ DROPPED = {
     "redirect": icmpv6(MAC, LINK_LOCAL, 137),
     "802.1Q": tagged(udp(MAC, OWN), 0x8100),
     "802.1ad": tagged(udp(MAC, OWN), 0x88A8),
+    "router advertisement with a priority tag": tagged(icmpv6(MAC, LINK_LOCAL, 134), 0x8100, vlan=0),
     "another protocol": ethernet(MAC, 0x88B5, bytes(46)),
 }
 FRAMES = PASSING | PASSING_WITH_IPV6 | DROPPED
+# The basic filter knows no address, so it lets these of `DROPPED` pass.
+FROM_ANY_ADDRESS = {
+    "foreign IPv4",
+    "IPv4 without a source",
+    "DHCP request from a foreign address",
+    "ARP for the gateway",
+    "foreign IPv6",
+    "foreign link-local",
+    "IPv6 without a source",
+}
 
 
 @pytest.fixture
@@ -88,10 +99,14 @@ def arriving(sender: int, receiver: int, frames: dict[str, bytes] = FRAMES) -> s
 
 
 def bind(connection, *addresses: str, gateways: tuple[str, ...] = (), seed_version: int = 4):
-    owner = f"<owner><name>web</name><uuid>{UUID}</uuid></owner>"
-    binding = ET.fromstring(f"<filterbinding>{owner}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
     floating = (FLOATING,) if f"{OWN}/24" in addresses else ()
     interface = Interface(mac=MAC, addresses=addresses, gateways=gateways, floating=floating, filtered=True)
+    return bind_filter_of(connection, interface, seed_version)
+
+
+def bind_filter_of(connection, interface: Interface, seed_version: int = 4):
+    owner = f"<owner><name>web</name><uuid>{UUID}</uuid></owner>"
+    binding = ET.fromstring(f"<filterbinding>{owner}<portdev name='guest'/><mac address='{MAC}'/></filterbinding>")
     put_filter(binding, interface, seed_version)
     return connection.nwfilterBindingCreateXML(ET.tostring(binding, encoding="unicode"))
 
@@ -109,6 +124,42 @@ def test_only_frames_from_own_addresses_pass(host, request):
     binding.delete()
     bind(connection, f"{OWN}/24", f"{OWN_V6}/64")
     assert arriving(*taps) == PASSING.keys() | PASSING_WITH_IPV6.keys()
+
+
+def test_basic_filter_passes_any_address_but_no_other_mac_and_no_server(host, request):
+    pid, connection, driver = host
+    guest, peer = in_network_of(pid, lambda: [open_tap(name, "br0") for name in ("guest", "peer")])
+    request.addfinalizer(lambda: [os.close(tap) for tap in (guest, peer)])
+    assert Feature.FILTER in driver.abilities().features
+    offers = {"SLAAC": icmpv6(OTHER_MAC, "fe80::1", 134), "DHCP": udp(OTHER_MAC, "192.0.2.1", 67, 68)}
+
+    bind_filter_of(connection, Interface(mac=MAC, basic_filter=True))
+
+    assert arriving(guest, peer) == {*PASSING, *PASSING_WITH_IPV6, *FROM_ANY_ADDRESS}
+    assert arriving(peer, guest, offers) == offers.keys()
+
+
+def test_basic_filter_follows_the_record_of_a_guest_that_names_no_network(host, monkeypatch):
+    def is_filtered():
+        return "-j DROP" in in_network_of(pid, lambda: shell("ebtables-save -t nat"))
+
+    monkeypatch.setattr("fleet.hypervisor.libvirt.driver.GUEST_SECONDS", 60)  # a worker would write again
+    pid, connection, driver = host
+    connection.networkCreateXML("<network><name>lan</name><forward mode='bridge'/><bridge name='br0'/></network>")
+    request = {"basic_filters": [0]}
+    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=64, disk_gb=1, request=request)
+    driver.create(replace(spec, interfaces=interfaces_of(UUID, request)))
+    assert is_filtered()
+
+    driver.write_record(UUID, replace(spec.record, request={}))
+    assert not is_filtered()
+    driver.write_record(UUID, spec.record)
+    assert is_filtered()
+
+    driver.stop(UUID, force=True)
+    connection.nwfilterLookupByName(BASIC).undefine()
+    driver.start(UUID)
+    assert is_filtered()
 
 
 def test_guest_of_version_5_gets_no_offer_of_an_address_that_would_not_pass(host, request):

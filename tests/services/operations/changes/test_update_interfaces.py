@@ -45,6 +45,14 @@ def stopped(site, name, **fields):
     return uuid
 
 
+def stopped_of_tenant(site):
+    namespaces.create(site.db, "shop")
+    made = create_instance(site.context, "shop", InstanceRequest(cpus=1, memory_mb=64, **ON_N1))
+    site.carry_out(made.operation_id)
+    site.carry_out(change_power(site.context, made.uuid, None, OperationKind.STOP).operation_id)
+    return made.uuid
+
+
 def interfaces(site, uuid):
     return interfaces_of(uuid, site.instance(uuid).request)
 
@@ -132,6 +140,34 @@ def test_guest_without_named_networks_keeps_its_interface(site):
     assert (kept.mac, kept.addresses, kept.filtered) == (before.mac, (), False)
 
 
+def test_only_the_interface_that_a_tenant_adds_gets_the_basic_filter(site):
+    uuid = stopped_of_tenant(site)
+    offer(
+        site.context, "n1", "lan", "dmz", "free", "out", "ovs", user_networks=("out",), unfilterable_networks=("ovs",)
+    )
+    define(site.context, "free", "free", filter=False)
+
+    update(site.context, uuid, networks=["dmz", "lan", "free", "out"])
+    assert [one.basic_filter for one in interfaces(site, uuid)] == [True, False, False, False]
+
+    update(site.context, uuid, networks=["lan"])
+    assert "basic_filters" not in site.instance(uuid).request
+    with pytest.raises(Conflict, match="cannot filter on ovs"):
+        update(site.context, uuid, networks=["lan", "ovs"])
+
+
+def test_admin_switches_the_basic_filter_of_a_running_guest_that_names_no_network(site):
+    uuid = running(site, "web").uuid
+    offer(site.context, "n1", "lan")
+
+    for is_on in (True, False):
+        assert update(site.context, uuid, filters={"lan": is_on}).changed == ["filters"]
+        follow(site, uuid)
+        request = site.driver("n1").read_record(uuid).request
+        assert [one.basic_filter for one in interfaces_of(uuid, request)] == [is_on]
+        assert "interfaces" not in request
+
+
 def test_refusals_change_nothing(site, web):
     define(site.context, "theirs", "private", namespaces=["others"])
     offer(site.context, "n1", "lan", "dmz", "theirs", "plain")
@@ -141,7 +177,6 @@ def test_refusals_change_nothing(site, web):
         ({"networks": ["theirs"]}, Forbidden, "not open"),
         ({"networks": ["back", "typo"]}, Conflict, "has no network typo"),
         ({"networks": ["prod", "lan"]}, InvalidRequest, "twice"),
-        ({"networks": ["plain"], "filters": {"plain": True}}, InvalidRequest, "nothing would pass"),
         ({"filters": {"back": False}}, InvalidRequest, "no interface"),
         ({"floating_addresses": {"prod": ["192.0.2.12"]}}, InvalidRequest, "in the range"),
         ({"fixed_addresses": {"prod": {"mac": "02:00:00:00:00:01"}}}, InvalidRequest, "keeps its MAC address"),
@@ -160,17 +195,14 @@ def test_refusals_change_nothing(site, web):
 
 
 def test_tenant_joins_a_vlan_only_through_its_record(site):
-    namespaces.create(site.db, "shop")
-    made = create_instance(site.context, "shop", InstanceRequest(cpus=1, memory_mb=64, **ON_N1))
-    site.carry_out(made.operation_id)
-    site.carry_out(change_power(site.context, made.uuid, None, OperationKind.STOP).operation_id)
+    uuid = stopped_of_tenant(site)
     offer(site.context, "n1", "lan", "vlan", closed_networks=("vlan",))
     join = InstanceUpdate(networks=["lan", "vlan"])
 
     with pytest.raises(Forbidden, match="not open"):
-        update_instance(site.context, made.uuid, "shop", join)
+        update_instance(site.context, uuid, "shop", join)
     define(site.context, "vlan", namespaces=["shop"])
-    assert update_instance(site.context, made.uuid, "shop", join).changed == ["networks"]
+    assert update_instance(site.context, uuid, "shop", join).changed == ["networks", "filters"]
 
 
 def test_guest_cannot_join_under_the_second_name_of_a_restricted_bridge(site, web):

@@ -81,7 +81,7 @@ def test_vlan_is_open_to_tenants_only_while_it_has_a_record(db, ctx):
 
 def test_plain_create_avoids_nodes_whose_default_is_restricted_even_while_it_is_down(ctx):
     host(ctx, "b", "nat")
-    host(ctx, "c", "nat", absent_default=("lan",))
+    host(ctx, "c", "trunk-20", closed_networks=("trunk-20",), absent_default=("lan",))
     define(ctx, namespaces=["shop"])
 
     assert {created(ctx).node for _ in range(4)} == {"b"}
@@ -164,3 +164,61 @@ def test_full_range_sends_a_create_without_networks_to_another_first_network(ctx
         assert stored(ctx, created(ctx, away_from_b)).request["networks"] == ["dmz"]
     assert create(ctx, away_from_b).code == "range_full"
     assert explain(ctx, NAMESPACE, request).charged_to["refuses"]["code"] == "range_full"
+
+
+def test_bridge_is_open_to_a_tenant_only_while_it_is_granted(db, ctx):
+    offer(ctx, "a", "lan", closed_networks=("lan",))
+    assert "networks" not in stored(ctx, created(ctx, {}, "system")).request
+    for way in ("raw name", "default"):
+        with pytest.raises(Forbidden, match="not open to namespace tenant"):
+            create(ctx, WAYS[way])
+
+    define(process(db), namespaces=[NAMESPACE])
+    assert stored(ctx, created(ctx)).request["networks"] == ["lan"]
+
+    changes.delete(db, "prod")
+    for way in ("raw name", "default"):
+        with pytest.raises(Forbidden, match="not open to namespace tenant"):
+            create(ctx, WAYS[way])
+
+
+def test_create_without_networks_takes_the_first_that_it_may_join(db, ctx):
+    def networks_of(namespace):
+        return stored(ctx, created(ctx, {}, namespace)).request.get("networks")
+
+    offer(ctx, "a", "lan", "dmz", "nat", closed_networks=("lan", "dmz"))
+    assert [networks_of(name) for name in (NAMESPACE, "system")] == [["nat"], None]
+    assert explain(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64)).as_dict()["ranked"] == ["a"]
+
+    define(process(db), on="dmz", name="outer", namespaces=[NAMESPACE])
+    assert [networks_of(name) for name in (NAMESPACE, "shop")] == [["dmz"], ["nat"]]
+
+    define(process(db))
+    assert networks_of("shop") is None
+
+
+def test_pinned_create_and_fork_take_the_network_of_their_own_node(ctx):
+    offer(ctx, "a", "lan", "nat", closed_networks=("lan",))
+    host(ctx, "b", "wide")
+
+    source = running(ctx, {"placement": {"node": "b"}})
+    copy = fork(ctx, source.uuid, fork_request(stored(ctx, source)))
+
+    assert ["networks" in stored(ctx, made).request for made in (source, copy)] == [False, False]
+    assert stored(ctx, created(ctx, {"placement": {"node": "a"}})).request["networks"] == ["nat"]
+
+
+@pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE])
+def test_guest_keeps_a_bridge_that_has_been_closed_but_moves_onto_no_other(db, ctx, reason):
+    guest = running(ctx, {})
+    report(ctx, guest, networks=("lan",))
+    offer(ctx, "a", "lan", closed_networks=("lan",))
+    host(ctx, "same", "lan", closed_networks=("lan",))
+    host(ctx, "second", "wan", "lan", closed_networks=("wan", "lan"))
+    host(ctx, "other", "wan", closed_networks=("wan",))
+
+    assert destinations(ctx, guest, reason) == {"same", "second"}
+    assert [networks_sent(ctx, guest, to) for to in ("same", "second", "other")] == [["lan"], ["lan"], []]
+    assert moved_networks.of_new_domain(db, stored(ctx, guest), "other") == ("lan",)
+    with pytest.raises(Forbidden, match="a fork joins"):
+        fork(ctx, guest.uuid, fork_request(stored(ctx, guest)))

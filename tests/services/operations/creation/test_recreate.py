@@ -218,6 +218,7 @@ def test_only_the_admin_gets_floating_addresses_and_unfiltered_interfaces_back(c
 
     prod, edge = interfaces(ctx, result.created)
     assert (prod.floating, edge.filtered) == ((("192.0.2.99",), False) if is_admin else ((), True))
+    assert (prod.basic_filter, edge.basic_filter) == (True, not is_admin)
     assert len(result.not_restored) == (0 if is_admin else 2)
 
 

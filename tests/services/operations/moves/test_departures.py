@@ -48,6 +48,16 @@ def test_source_releases_the_guest_before_the_next_step_which_repeats_that(site,
     assert (release_hold.call_count, site.instance().node) == (2, "b")
 
 
+def test_guest_renews_its_leases_once_it_runs_on_the_destination(site, release_hold, monkeypatch):
+    renewals = []
+    monkeypatch.setattr(SimulatedHypervisor, "renew_leases", lambda driver, _uuid: renewals.append(driver))
+
+    site.work()
+    assert renewals == []
+    site.work()
+    assert renewals == [site.drivers["b"]]
+
+
 @pytest.mark.parametrize("remedy", ["evacuate", "remove"])
 def test_guest_of_a_silent_source_starts_only_after_the_block(site, release_hold, remedy):
     [domain] = site.drivers["a"].domains()

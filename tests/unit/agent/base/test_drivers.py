@@ -15,7 +15,6 @@ def test_node_closes_hundreds_of_networks():
     assert closed_networks_of(closing(*VLANS)) == VLANS
 
 
-@pytest.mark.parametrize("name", ["lan", "trunk20"])
-def test_first_or_unknown_network_cannot_be_closed(name):
+def test_unknown_network_cannot_be_closed():
     with pytest.raises(ConfigError, match="NODE_CLOSED_NETWORKS"):
-        closed_networks_of(closing(name))
+        closed_networks_of(closing("trunk20"))

@@ -1,4 +1,4 @@
-"""fleet's network filters, and an interface's reference to one (ADR 61)."""
+"""fleet's network filters, and an interface's reference to one (ADR 61 and 86)."""
 
 from ipaddress import IPv6Network, ip_interface
 from typing import Final
@@ -17,28 +17,51 @@ WITH_IPV6: Final = "fleet-dual-1"
 STATIC_IPV4: Final = "fleet-static-ipv4-1"
 STATIC_IPV6: Final = "fleet-static-ipv6-1"
 STATIC_DUAL: Final = "fleet-static-dual-1"
-FILTERS: Final = (WITHOUT_IPV6, WITH_IPV6, STATIC_IPV4, STATIC_IPV6, STATIC_DUAL)
+ADDRESS_FILTERS: Final = (WITHOUT_IPV6, WITH_IPV6, STATIC_IPV4, STATIC_IPV6, STATIC_DUAL)
+BASIC: Final = "fleet-basic-1"
+FILTERS: Final = (*ADDRESS_FILTERS, BASIC)
 LINK_LOCAL: Final = IPv6Network("fe80::/64")
 NO_IPV4: Final = "0.0.0.0"  # noqa: S104 - the source of DHCP requests and ARP probes
 NO_IPV6: Final = "::"
 
 # The first match decides. No variable is called `$IP`: if that is missing, libvirt believes the guest's first packet.
-_RULES: Final[tuple[tuple[str, str, dict[str, str]], ...]] = (
-    ("drop", "mac", {"match": "no", "srcmacaddr": "$MAC"}),
+# sf-firewall knows a whole filter by its first and its last rule.
+_Rules = tuple[tuple[str, str, dict[str, str]], ...]
+_NO_OTHER_MAC: Final[_Rules] = (("drop", "mac", {"match": "no", "srcmacaddr": "$MAC"}),)
+_NO_IPV4_SERVER: Final[_Rules] = (
     ("drop", "ip", {"protocol": "udp", "srcportstart": "67"}),  # from a DHCP server or relay
     ("drop", "ip", {"protocol": "udp", "dstportstart": "68"}),  # to a DHCP client, which may ignore the source port
-    ("accept", "ip", {"srcipaddr": NO_IPV4, "protocol": "udp", "dstportstart": "67"}),
-    ("drop", "ip", {"srcipaddr": NO_IPV4}),
-    ("accept", "ip", {"srcipaddr": "$V4"}),
-    ("accept", "arp", {"arpsrcmacaddr": "$MAC", "arpsrcipaddr": "$V4[@1]"}),  # an iterator of its own
+)
+_NO_IPV6_SERVER: Final[_Rules] = (
     ("drop", "ipv6", {"protocol": "udp", "srcportstart": "547"}),
     ("drop", "ipv6", {"protocol": "udp", "dstportstart": "546"}),
     ("drop", "ipv6", {"protocol": "icmpv6", "type": "134"}),  # router advertisement
     ("drop", "ipv6", {"protocol": "icmpv6", "type": "137"}),  # redirect
+)
+_NO_OTHER_PROTOCOL: Final[_Rules] = (
+    ("accept", "mac", {"protocolid": "rarp"}),  # QEMU announces a guest after its migration
+    ("drop", "mac", {}),  # also a VLAN tag, behind which the other rules would see nothing
+)
+_BASIC_RULES: Final[_Rules] = (
+    *_NO_OTHER_MAC,
+    *_NO_IPV4_SERVER,
+    ("accept", "mac", {"protocolid": "ipv4"}),
+    ("accept", "arp", {"arpsrcmacaddr": "$MAC"}),
+    *_NO_IPV6_SERVER,
+    ("accept", "mac", {"protocolid": "ipv6"}),
+    *_NO_OTHER_PROTOCOL,
+)
+_ADDRESS_RULES: Final[_Rules] = (
+    *_NO_OTHER_MAC,
+    *_NO_IPV4_SERVER,
+    ("accept", "ip", {"srcipaddr": NO_IPV4, "protocol": "udp", "dstportstart": "67"}),
+    ("drop", "ip", {"srcipaddr": NO_IPV4}),
+    ("accept", "ip", {"srcipaddr": "$V4"}),
+    ("accept", "arp", {"arpsrcmacaddr": "$MAC", "arpsrcipaddr": "$V4[@1]"}),  # an iterator of its own
+    *_NO_IPV6_SERVER,
     ("accept", "ipv6", {"srcipaddr": NO_IPV6, "protocol": "icmpv6"}),  # detection of duplicate addresses
     ("accept", "ipv6", {"srcipaddr": "$V6"}),
-    ("accept", "mac", {"protocolid": "rarp"}),  # QEMU announces a guest after its migration
-    ("drop", "mac", {}),
+    *_NO_OTHER_PROTOCOL,
 )
 _ADVERTISEMENT: Final = ("ipv6", {"protocol": "icmpv6", "type": "134"})
 _DHCP_ANSWER: Final = ("ip", {"protocol": "udp", "srcportstart": "67", "dstportstart": "68"})
@@ -52,7 +75,8 @@ _KEPT_FROM_GUEST: Final = {
 def filter_xml(name: str) -> str:
     root = ET.Element("filter", name=name, chain="root")
     add(root, "uuid", text=str(uuid5(NAMESPACE_URL, f"{NAMESPACE}:{name}")))  # or a second definition would fail
-    for priority, (action, protocol, match) in enumerate(_RULES, start=100):
+    rules = _BASIC_RULES if name == BASIC else _ADDRESS_RULES
+    for priority, (action, protocol, match) in enumerate(rules, start=100):
         if protocol != "ipv6" or name not in {WITHOUT_IPV6, STATIC_IPV4}:
             rule = add(root, "rule", action=action, direction="out", priority=str(priority))
             ET.SubElement(rule, protocol, match)
@@ -82,7 +106,14 @@ def put_filter(element: ET.Element, interface: Interface, seed_version: int = PO
             add(reference, "parameter", name="V4", value=address)
         for address in (_derived(interface.mac, LINK_LOCAL), *ipv6) if ipv6 else ():
             add(reference, "parameter", name="V6", value=address)
+    elif interface.basic_filter and element.get("type") != "user":
+        remove(element, "filterref")
+        add(element, "filterref", filter=BASIC)
     return _reference_in(element) != before
+
+
+def has_address_filter(element: ET.Element) -> bool:
+    return any(reference.get("filter") in ADDRESS_FILTERS for reference in element.iterfind("filterref"))
 
 
 def _static_filter(interface: Interface) -> str:

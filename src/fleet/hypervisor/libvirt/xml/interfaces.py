@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Self
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.xml.elements import add, remove
-from fleet.hypervisor.libvirt.xml.filters import put_filter
+from fleet.hypervisor.libvirt.xml.filters import BASIC, put_filter
 from fleet.model.guest_devices import NicModel
 from fleet.model.networks.interfaces import Interface
 from fleet.model.networks.network import NetworkKind, NodeNetwork
@@ -67,7 +67,9 @@ def by_mac(parent: ET.Element) -> dict[str, ET.Element]:
 def attach(interface: ET.Element, kind: NetworkKind, source: str) -> None:
     interface.set("type", INTERFACE_SOURCES[kind])
     remove(interface, "source")
-    if kind != NetworkKind.USER:
+    if kind == NetworkKind.USER:
+        remove(interface, f"filterref[@filter='{BASIC}']")  # libvirt would refuse the definition
+    else:
         ET.SubElement(interface, "source", {INTERFACE_SOURCES[kind]: source})
 
 

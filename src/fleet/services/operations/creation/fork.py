@@ -171,13 +171,13 @@ def _with_limits(ctx: Context, source: InstanceView, request: InstanceRequest) -
 def _require_open_default(ctx: Context, source: InstanceView) -> None:
     """The refusal of a create advises naming another network, which a fork cannot do."""
     networks = ctx.configuration().networks
-    if source.request.get("networks") or not networks:
+    if source.request.get("networks"):
         return
-    default = moved_networks.offer_of(ctx.database, source.node).default_network
-    if may_join(networks, source.namespace, default):
+    offer = moved_networks.offer_of(ctx.database, source.node)
+    if may_join(networks, source.namespace, offer.default_network, offer.closed_networks):
         return
     ctx.configuration.follow_networks()  # another process may just have opened it
-    if not may_join(ctx.configuration().networks, source.namespace, default):
+    if not may_join(ctx.configuration().networks, source.namespace, offer.default_network, offer.closed_networks):
         problem = f"a fork joins its node's first network, which is not open to namespace {source.namespace}"
         raise Forbidden(f"{problem}; take a snapshot, and create an instance from it with --network")
 

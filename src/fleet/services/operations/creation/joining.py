@@ -3,30 +3,93 @@
 These checks use the cached records. The transaction compares those with the ledger (`ledger/networks/allocation.py`).
 """
 
+from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import TypeVar
 
 from fleet.ledger.networks import allocation, records, unknown_guests
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, FleetError, Forbidden
 from fleet.model.input_errors import invalid
+from fleet.model.networks.basic_filters import Request, slot_of
 from fleet.model.networks.cluster_network import ClusterNetwork, Networks, RangeRoom
 from fleet.model.networks.inheritance import outside_warnings
-from fleet.model.networks.network_access import Joins, bypasses, drawn_on, may_join, networks_on, not_open, second_name
+from fleet.model.networks.network_access import (
+    Joins,
+    bypasses,
+    drawn_on,
+    first_open,
+    may_join,
+    networks_on,
+    not_open,
+    second_name,
+)
 from fleet.model.nodes.node import Offer
 from fleet.model.request import InstanceRequest
+from fleet.names import SYSTEM
 from fleet.placement.stages import network_access
 from fleet.services.base.context import Context
 from fleet.services.operations.moves import moved_networks
 from fleet.services.scheduling.decided import Candidate
 
-Request = TypeVar("Request", bound=InstanceRequest)
+
+def resolved(ctx: Context, namespace: str, request: Request, *, is_fork: bool = False) -> Request:
+    """Return a new request with the names of its node networks and with its basic filters, or raise Forbidden."""
+    if not (request.networks or request.external or is_fork):
+        request = _with_open_network(ctx, namespace, request)
+    request = checked(ctx, namespace, request)
+    if request.identity is not None:  # it has the filters of the guest that it replaces
+        return request
+    slots = basic_filter_slots(ctx, namespace, request)
+    return request.model_copy(update={"basic_filters": slots}) if slots else request
 
 
-def resolved(ctx: Context, namespace: str, request: Request) -> Request:
+def basic_filter_slots(ctx: Context, namespace: str, request: InstanceRequest) -> list[int]:
+    """Return the slots of a tenant's interfaces, except those that can only be on a `user` network, or simulated.
+
+    The admission takes out those whose cluster network has its filter off.
+    """
+    if namespace == SYSTEM or request.external:
+        return []
+    nodes = ctx.views.recent_frame().nodes
+
+    def may_get_tap(name: str) -> bool:
+        on_nodes = ((name or offer.default_network, offer) for offer in nodes.offers)
+        are_user = [network in offer.user_networks for network, offer in on_nodes if network in offer.networks]
+        is_down = bool(nodes.offers) and not are_user
+        return not all(are_user) or is_down or nodes.awaiting_worker is not None
+
+    return sorted(slot_of(request, name) for name in request.networks or [""] if may_get_tap(name))
+
+
+def _with_open_network(ctx: Context, namespace: str, request: Request) -> Request:
+    """Name a network if a node's first is closed, and a later one is open. Of several, take the most common."""
+    if namespace == SYSTEM and not ctx.configuration().networks:
+        return request
+    nodes = ctx.views.recent_frame().nodes
+    offers: Collection[Offer] = nodes.offers
+    if request.placement.node in nodes.index:
+        pinned = nodes.attributes[nodes.index[request.placement.node]].offer
+        offers = [pinned] if pinned else []
+
+    def choice() -> str | None:
+        networks = ctx.configuration().networks
+        firsts = {offer: name for offer in offers if (name := first_open(networks, namespace, offer))}
+        if all(name == offer.default_network for offer, name in firsts.items()):
+            return None
+        votes = Counter(firsts.values())
+        return max(sorted(votes), key=votes.__getitem__)
+
+    if choice() is None:
+        return request
+    ctx.configuration.follow_networks()  # another process may just have granted the first network
+    name = choice()
+    return request.model_copy(update={"networks": [name]}) if name else request
+
+
+def checked(ctx: Context, namespace: str, request: Request) -> Request:
     """Return the request with the names of node networks, or raise Forbidden."""
     networks = ctx.configuration().networks
-    if not (request.networks or networks):
+    if namespace == SYSTEM and not (request.networks or networks):
         return request
     offers = ctx.views.recent_frame().nodes.offers
     try:
@@ -43,9 +106,11 @@ def _resolved(ctx: Context, namespace: str, request: Request, offers: Collection
     networks = ctx.configuration().networks
     if not request.networks:
         defaults = {offer.default_network for offer in offers}
-        if defaults and not request.external and not any(may_join(networks, namespace, name) for name in defaults):
+        is_open = any(may_join(networks, namespace, one.default_network, one.closed_networks) for one in offers)
+        if offers and not request.external and not is_open:
             problem = f"the nodes' first network is not open to namespace {namespace}"
-            raise Forbidden(f"{problem}; name another one, which `fleet network list` shows")
+            remedy = "name one that `fleet network list` shows, or have the admin grant one with `fleet network create`"
+            raise Forbidden(f"{problem}; {remedy}")
         if (
             offers
             and not request.external
@@ -102,7 +167,8 @@ def joins_on(on: Candidate, request: InstanceRequest) -> Joins | None:
 def why_closed(ctx: Context, instance: InstanceView) -> str | None:
     """Check a create when its node begins it. It may be a retry, or be older than the node's first report."""
     named = instance.request.get("networks")
-    if not (named or ctx.configuration().networks):
+    may_be_on_bridge = "basic_filters" in instance.request
+    if not (named or may_be_on_bridge or ctx.configuration().networks):
         return None
     nodes = ctx.views.recent_frame().nodes
     offer = nodes.attributes[nodes.index[instance.node]].offer if instance.node in nodes.index else None

@@ -28,6 +28,7 @@ from fleet.model.request import (
     NOT_FOR_PLACEMENT,
     InstanceRequest,
     PlacementRequest,
+    Reason,
     image_needs,
     with_default_disk,
     with_pools,
@@ -167,7 +168,7 @@ def prepare(
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
     ctx.namespace_limits.require_few_errors(namespace)
     request = under_ceilings(request, ctx.namespace_limits.ceilings(namespace))
-    request = joining.resolved(ctx, namespace, request)
+    request = joining.resolved(ctx, namespace, request, is_fork=further.get("reason") is Reason.FORK)
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
@@ -220,7 +221,7 @@ def place_new(
     # The admission checks the name. More room would not help a create that could not get that far.
     instance_names.require_free(ctx.database, new.instance.namespace, new.instance.request.name, besides=replaces)
     if "network_access" in placed.counts:  # the record may be newer than the first check
-        joining.resolved(ctx, new.instance.namespace, new.instance.request)
+        joining.checked(ctx, new.instance.namespace, new.instance.request)
     placed_event.log_refused(new.uuid, new.instance.namespace, placed)
     if placed.code == "out_of_capacity" and placed.frame is not None and not new.instance.request.make_room:
         request_node(ctx, new.applicant.request, placed.frame)

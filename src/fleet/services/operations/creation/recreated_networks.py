@@ -6,7 +6,7 @@
 | a MAC address                  | it is free                                             | a new MAC address     |
 | an automatic address           | it is free, and still in the range                     | another, or DHCP      |
 | named or floating addresses    | they are free, and the admin asks                      | automatic, or DHCP    |
-| no filter                      | the network has none, or the admin asks                | the filter            |
+| no filter                      | a new interface gets none, or the admin asks           | the filter            |
 """
 
 from dataclasses import dataclass, field
@@ -17,6 +17,7 @@ from fleet.ledger.networks import addresses, allocation
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address
 from fleet.model.errors import Forbidden
 from fleet.model.networks.address_range import version_of
+from fleet.model.networks.basic_filters import slot_of
 from fleet.model.networks.cluster_network import ClusterNetwork
 from fleet.model.networks.fixed_addresses import FixedAddresses, without_prefix
 from fleet.model.networks.interface_settings import InterfaceSettings
@@ -39,7 +40,9 @@ class RecreatedNetworks:
         address_list.complete(self.ctx.database)
         names = [name for name in saved.networks if self._can_join(saved, name)]
         if saved.networks and not names:
-            self.not_restored.append("any of its networks: it joins the first network of its node")
+            self.not_restored.append("any of its networks: it joins the first network that is open to it")
+        if not saved.networks and not self._is_open(saved):
+            self.not_restored.append(f"its node's first network: it is closed to namespace {self.namespace}")
         fixed = {}
         interfaces = {}
         for name in names:
@@ -60,7 +63,13 @@ class RecreatedNetworks:
         has_changed = bool(self.not_restored) or self._joins_range(request)
         renews_network = saved.identity.renews_network or (has_changed and not follows_seed)
         identity = saved.identity.model_copy(update={"macs": macs, "renews_network": renews_network})
-        return request.model_copy(update={"identity": identity})
+        return request.model_copy(update={"identity": identity, "basic_filters": self._basic_filters(saved, request)})
+
+    def _basic_filters(self, saved: PlacementRequest, request: PlacementRequest) -> list[int]:
+        if self.is_admin and bool(saved.networks) == bool(request.networks):
+            slots = {slot_of(request, name) for name in request.networks or [""]}
+            return sorted(slots.intersection(saved.basic_filters))
+        return joining.basic_filter_slots(self.ctx, self.namespace, request)
 
     def _record(self, name: str) -> ClusterNetwork | None:
         return self.ctx.configuration().networks.get(name)
@@ -70,11 +79,16 @@ class RecreatedNetworks:
         records = map(self._record, request.networks or [offer.default_network for offer in offers])
         return any(record.range for record in records if record)
 
+    def _is_open(self, request: PlacementRequest) -> bool:
+        try:
+            joining.checked(self.ctx, self.namespace, request)
+        except Forbidden:
+            return False
+        return True
+
     def _can_join(self, saved: PlacementRequest, name: str) -> bool:
         alone = saved.model_copy(update={"networks": [name], "fixed_addresses": {}})
-        try:
-            joining.resolved(self.ctx, self.namespace, alone)
-        except Forbidden:
+        if not self._is_open(alone):
             self.not_restored.append(f"network {name}: it is closed to namespace {self.namespace}")
             return False
         offers = [node.offer for node in self.ctx.views.recent_frame().nodes.attributes]

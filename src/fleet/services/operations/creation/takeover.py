@@ -17,6 +17,7 @@ from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.changes.update import wake_worker
+from fleet.services.operations.creation import joining
 from fleet.services.operations.creation.new_instance import Created, place_new, prepare, replayed, with_image
 from fleet.services.operations.engine.submit import own_instance
 from fleet.services.operations.node import node_queries
@@ -53,7 +54,8 @@ def checked(ctx: Context, takeover: Takeover, request: InstanceRequest) -> tuple
     instance_names.require_free(db, namespace, request.name, besides=adopted.uuid)
     _require_shut_off(ctx, adopted)
     identity = Identity(uuid=adopted.uuid, cloud_init_id=adopted.uuid)
-    return adopted, request.model_copy(update={"identity": identity})
+    slots = joining.basic_filter_slots(ctx, adopted.namespace, request)
+    return adopted, request.model_copy(update={"identity": identity, "basic_filters": slots})
 
 
 def take_over(

@@ -256,7 +256,7 @@ class WaitQueue:
     def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
         ctx = self._ctx
         closed_pools.require_open_for(ctx.configuration(), request.namespace, request)
-        joining.resolved(ctx, request.namespace or "", request)
+        joining.checked(ctx, request.namespace or "", request)
         refusal = self._check(uuid, request)
         if refusal:
             return refusal

@@ -10,7 +10,7 @@ from fleet.ledger.networks import records
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.domains.domain import MigrationEndpoint
-from fleet.model.networks.network_access import may_change, reported_network
+from fleet.model.networks.network_access import may_move_to_default, reported_network
 from fleet.model.nodes.node import Offer
 
 
@@ -24,7 +24,7 @@ def of_new_domain(db: Database, instance: InstanceView, node: str | None) -> tup
         return ()
     if present in offer.networks:
         return (present,)
-    return () if may_change(records.load(db), present, offer.default_network) else (present,)
+    return () if may_move_to_default(records.load(db), instance.namespace, present, offer) else (present,)
 
 
 def endpoint_for(
@@ -36,7 +36,7 @@ def endpoint_for(
     present = reported_network(instance.guest) or offer_of(db, instance.node).default_network
     default = destination.default_network
     offered = endpoint.networks
-    if default in offered and may_change(records.load(db), present, default):
+    if default in offered and may_move_to_default(records.load(db), instance.namespace, present, destination):
         return replace(endpoint, networks={default: offered[default], **offered})  # the ledger stores them sorted
     return replace(endpoint, networks={present: offered[present]} if present in offered else {})
 

@@ -200,7 +200,7 @@ options:
     type: str
   networks:
     description:
-      - The names of its networks. The default is the node's first one.
+      - The names of its networks. The default is the node's first one that the namespace may join.
       - They change in place if the instance is stopped, or with O(state=stopped). O(replace=true) replaces it instead.
     type: list
     elements: str

@@ -53,7 +53,7 @@ options:
     type: list
     elements: str
   filter:
-    description: With a range, new guests can send only from their own addresses. It is on in a new network.
+    description: New guests cannot pose as another guest or a server. It is on in a new network.
     type: bool
 """
 
