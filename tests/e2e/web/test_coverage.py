@@ -52,13 +52,14 @@ def test_policy_covers_all_guests_but_the_one_that_is_left_out(served, admin, pa
 def test_guests_are_counted_and_in_natural_order(served, admin, page):
     admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
     names = [f"web-{number}" for number in range(1, 31)]
+    uuids = {}
     for name in names:
         request = {"namespace": "shop", "name": name, "cpus": 1, "memory_mb": 64, "disk_gb": 1}
-        admin.post("/instances", request).raise_for_status()
+        uuids[name] = admin.post("/instances", request).raise_for_status().json()["uuid"]
     with closing(Database(served.database_url)) as db:
         execute(db, "UPDATE instances SET state = 'stopped'")  # the node has no worker
     admin.call("PATCH", "/snapshot-policy?namespace=shop", {"every_seconds": 86400}).raise_for_status()
-    admin.call("PATCH", "/instances/web-30", {"snapshot_policy": "off"}).raise_for_status()
+    admin.call("PATCH", f"/instances/{uuids['web-30']}", {"snapshot_policy": "off"}).raise_for_status()
     page.sign_in("system", served.admin_key)
 
     page.visit("coverage?namespace=shop")
