@@ -541,7 +541,7 @@ def test_network_and_an_instance_that_names_it(controller):
 
 def test_default_restart_of_the_cluster_is_no_drift(controller, admin, request):
     admin.request("PUT", "/admin/config/DEFAULT_RESTART", {"value": "on-failure"})
-    request.addfinalizer(lambda: admin.request("DELETE", "/admin/config/DEFAULT_RESTART"))
+    request.addfinalizer(lambda: admin.request("PUT", "/admin/config/DEFAULT_RESTART", {"value": "no"}))
     plain = task("instance", name="plain", **SMALL)
     never = task("instance", name="never", restart=False, **SMALL)
 
