@@ -38,14 +38,7 @@ FLUSH_SECONDS = 2.0
 _log = get_logger(__name__)
 
 
-def prepare(settings: Settings, _: argparse.Namespace) -> ServedCertificate | None:
-    if settings.metrics_guests_max and not settings.metrics_token:
-        reason = "would show the names of all tenants' guests to anybody; also set METRICS_TOKEN"
-        raise ConfigError([ConfigProblem("METRICS_GUESTS_MAX", reason, settings.origin("METRICS_GUESTS_MAX"))])
-    return load_certificate(settings)
-
-
-def load_certificate(settings: Settings) -> ServedCertificate | None:
+def load_certificate(settings: Settings, _: argparse.Namespace) -> ServedCertificate | None:
     certificate = settings.api_tls_cert_file
     key = settings.api_tls_key_file
     if not (certificate or key):
@@ -204,7 +197,7 @@ DAEMON = Daemon(
     summary="Serves the HTTP API and the web page.",
     needs=("DATABASE_URL", "REDIS_URL", "ADMIN_KEY_FILE"),
     serve=serve,
-    prepare=prepare,
+    prepare=load_certificate,
 )
 
 

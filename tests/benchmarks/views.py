@@ -33,6 +33,7 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import ProcessorTime, token_of
 from tests.servers import HOST
+from tests.support.api.served import METRICS_TOKEN
 from tests.support.ledger import fleet_setup
 from tests.support.programs.releases import TODAY, Release
 from tests.support.scale import fleet_history, large_fleet
@@ -78,7 +79,8 @@ class Viewer:
     api: Sequence[psutil.Process]
 
     def send(self, method: str, path: str, caller: str = "admin", body: object = None) -> bytes:
-        headers = {"Authorization": f"Bearer {self.tokens[caller]}", "Content-Type": "application/json"}
+        token = METRICS_TOKEN if path == "/metrics" else self.tokens[caller]
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         self.connection.request(method, path, None if body is None else json.dumps(body), headers)
         response = self.connection.getresponse()
         content = response.read()

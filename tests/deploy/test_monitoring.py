@@ -20,6 +20,7 @@ from fleet.ledger.checks import reconcile_history
 from fleet.model.conditions.condition import TRAITS, ConditionKind
 from tests.provision import PROMETHEUS, PROMTOOL, required
 from tests.servers import HOST, Server, wait_until
+from tests.support.api.served import METRICS_TOKEN
 from tests.support.api.tls_api import ServedWithTls
 from tools.reference.metrics import metric_names
 
@@ -174,10 +175,12 @@ def test_dashboard_shows_every_metric_except_listed_omissions() -> None:
     assert metric_names() - named == left_out
 
 
-def test_prometheus_accepts_rules_and_scrape() -> None:
+def test_prometheus_accepts_rules_and_scrape(tmp_path: Path) -> None:
     promtool = required(PROMTOOL)
+    folder = shutil.copytree(FOLDER, tmp_path / "prometheus")
+    (folder / "fleet.token").write_text(METRICS_TOKEN)
     for what, name in (("rules", "alerts.yml"), ("config", "prometheus.yml")):
-        done = ran(promtool.path, "check", what, str(FOLDER / name))
+        done = ran(promtool.path, "check", what, str(folder / name))
         assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -203,6 +206,7 @@ def test_shipped_configuration_scrapes_an_api_with_tls(tmp_path: Path) -> None:
     (prometheus.folder / "prometheus.yml").write_text(yaml.safe_dump(config), encoding="utf-8")
     shutil.copy(FOLDER / "alerts.yml", prometheus.folder)
     shutil.copy(api.ca_file, prometheus.folder / "fleet-ca.pem")
+    (prometheus.folder / "fleet.token").write_text(f"{METRICS_TOKEN}\n")
 
     def values(metric: str) -> list[str]:
         answer = httpx.get(f"http://{HOST}:{prometheus.port}/api/v1/query", params={"query": metric})

@@ -88,6 +88,7 @@ def test_prometheus_scrapes_the_api(site):
     folder.mkdir()
     [set_up] = blocks("monitoring.md", "Add Prometheus and Grafana")
     [ask_api] = blocks(ALERTS, "The service")
+    set_up = set_up.replace("-o prometheus", "-o root")  # this Prometheus has no user of its own
     shell(site, f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
     options = f"--config.file=prometheus.yml --web.listen-address={PROMETHEUS_ADDRESS} --storage.tsdb.path=data"
     shell(site, f"(cd {folder}; {required(PROMETHEUS).path} {options} &> log < /dev/null &)")

@@ -60,7 +60,17 @@ SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
 FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "snapshots", "tmp")
 NOTIFY_FILE: Final = "notify"
-FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", NOTIFY_FILE, power_switch.AGENT, power_switch.FENCE_FILE)
+METRICS_TOKEN_FILE: Final = "metrics.token"  # noqa: S105
+FILES: Final = (
+    "admin.key",
+    METRICS_TOKEN_FILE,
+    "config",
+    "env.sh",
+    "nodes.yaml",
+    NOTIFY_FILE,
+    power_switch.AGENT,
+    power_switch.FENCE_FILE,
+)
 STATE_NAMES: Final = (*FILES, "redis.sock", CEPH, *DATABASE_FILES, *FOLDERS)
 
 
@@ -218,6 +228,7 @@ class LocalControlPlane:
         }
         own = {
             "AUTH_SECRET": old_secret[1].strip("'") if old_secret else secrets.token_urlsafe(48),  # tokens stay valid
+            "METRICS_TOKEN": self._metrics_token(),
             "ADMIN_KEY_FILE": str(key_file),
             "API_HOST": HOST,
             "API_PORT": str(self.port),
@@ -253,6 +264,14 @@ class LocalControlPlane:
         self._await_server("sf-api", lambda: _ready(self.port) and key_file.exists())
         self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")
         return shared
+
+    def _metrics_token(self) -> str:
+        """The token outlasts a restart, so that Prometheus can keep its copy."""
+        path = self.state / METRICS_TOKEN_FILE
+        path.touch(0o600)
+        token = path.read_text().strip() or secrets.token_hex(32)
+        path.write_text(f"{token}\n")
+        return token
 
     def _write_notify_file(self) -> Path:
         path = self.state / NOTIFY_FILE

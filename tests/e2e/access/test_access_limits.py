@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from argparse import Namespace
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -12,14 +11,12 @@ from typing import Any
 import httpx
 import pytest
 
-from daemons import api as api_daemon
 from fleet.api.dependencies import last_untrusted_hop
-from fleet.config import ConfigError, load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.services.access.failed_logins import MESSAGE, PAIR_MAX, TOKENS_MAX, WINDOW_SECONDS
 from tests.support.api.served import (
-    ANSWER_SECONDS_MAX,
+    METRICS_TOKEN,
     SECRET,
     As,
     Ended,
@@ -380,26 +377,26 @@ def test_no_secret_and_no_hash_is_in_any_answer_event_or_log(served: Served, adm
 
 
 @pytest.mark.system
-def test_metrics_require_configured_token(tmp_path: Path, redis_url: str) -> None:
+def test_metrics_need_their_token_or_an_admin(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url, workers=1)
-    token = "a-token-for-scrapes-that-is-long-enough"
     with served.config.open("a") as config:
-        config.write(f"METRICS_TOKEN={token}\nMETRICS_GUESTS_MAX=10\n")
-    with served as running:
-        answers = [
-            httpx.get(f"{running.url}/metrics", headers=headers, timeout=ANSWER_SECONDS_MAX)
-            for headers in ({}, {"Authorization": f"Bearer {token}x"}, {"Authorization": f"Bearer {token}"})
-        ]
-        with running.admin() as admin:
-            as_admin = admin.get("/metrics")
+        config.write("METRICS_GUESTS_MAX=10\n")
+    with served, served.client() as client, served.admin() as admin, served.namespace("shop") as tenant:
+        served.node("n1")
+        key = admin.post("/auth/namespaces/system/keys", {"name": "reader", "read_only": True}).json()["key"]
+        tokens = {
+            "scraper": METRICS_TOKEN,
+            "admin": admin.token,
+            "reader": client.post("/auth", json={"namespace": "system", "key": key}).json()["token"],
+            "tenant": tenant.token,
+            "node": admin.post("/nodes/n1/token").json()["token"],
+            "wrong": f"{METRICS_TOKEN}x",
+        }
+        answers = {name: As.with_token(client, token).get("/metrics") for name, token in tokens.items()}
+        elsewhere = As.with_token(client, METRICS_TOKEN).get("/nodes")
 
-    assert [answer.status_code for answer in answers] == [401, 401, 200]
-    assert answers[0].json()["code"] == "unauthenticated"
-    assert "scheduler_capacity_cluster_total" in answers[2].text
-    assert "fleet_guest_series_truncated 0.0" in answers[2].text
-    assert as_admin.status_code == 401
-
-
-def test_api_does_not_start_with_the_names_of_guests_open_to_anybody() -> None:
-    with pytest.raises(ConfigError, match="also set METRICS_TOKEN"):
-        api_daemon.prepare(load_settings(None, {"FLEET_METRICS_GUESTS_MAX": "10"}), Namespace())
+    statuses = {name: answer.status_code for name, answer in answers.items()}
+    assert statuses == {"scraper": 200, "admin": 200, "reader": 200, "tenant": 403, "node": 403, "wrong": 401}
+    assert "scheduler_capacity_cluster_total" in answers["scraper"].text
+    assert "fleet_guest_series_truncated 0.0" in answers["scraper"].text
+    assert elsewhere.status_code == 401

@@ -73,8 +73,8 @@ def test_no_route_shows_other_nodes_to_tenant(admin: As, owner: As) -> None:
     }
     paths = ["/placements/capacity?cpus=1&memory_mb=64", f"/instances/{made['uuid']}/why?expected=secret-cordoned"]
     for path, methods in admin.get("/openapi.json").json()["paths"].items():
-        # METRICS_TOKEN protects the metrics, and the console and a screenshot wait for a worker.
-        if "get" in methods and not path.endswith(("/metrics", "/console", "/screenshot")):
+        # The console and a screenshot wait for a worker.
+        if "get" in methods and not path.endswith(("/console", "/screenshot")):
             named = re.sub(r"\{(?!uuid)(\w+)\}", lambda found: names.get(found[1], "x"), path)
             paths += [named.format(uuid=uuid) for uuid in uuids.get(path.split("/")[1], [made["uuid"]])]
     answers += [owner.get(path) for path in dict.fromkeys(paths)]

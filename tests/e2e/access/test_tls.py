@@ -21,7 +21,7 @@ from fleet.cli.printing.output import Output, OutputFormat
 from fleet.cli.session import CliContext
 from tests.servers import wait_until
 from tests.support.api.certificates import certificate_until, write_pair
-from tests.support.api.served import ANSWER_SECONDS_MAX
+from tests.support.api.served import ANSWER_SECONDS_MAX, AS_SCRAPER
 from tests.support.api.tls_api import ServedWithTls
 
 pytestmark = pytest.mark.system
@@ -51,7 +51,7 @@ def test_client_needs_the_ca(api, tmp_path, capsys, monkeypatch):
 
 
 def reported_expiry(client, api):
-    families = text_string_to_metric_families(client.get(f"{api.url}/metrics").text)
+    families = text_string_to_metric_families(client.get(f"{api.url}/metrics", headers=AS_SCRAPER).text)
     [expiry] = [family.samples[0].value for family in families if family.name == CERTIFICATE_EXPIRY]
     return expiry
 

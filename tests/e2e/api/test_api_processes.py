@@ -19,7 +19,7 @@ import pytest
 from fleet.api.server import listen
 from fleet.ledger.db.database import Database
 from tests.servers import MariaDBServer, free_port, fresh_database, wait_until
-from tests.support.api.served import As, Served, assert_problem, clean_environment
+from tests.support.api.served import AS_SCRAPER, As, Served, assert_problem, clean_environment
 from tests.support.databases.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
@@ -81,7 +81,7 @@ def test_killed_worker_is_replaced_and_tokens_and_metrics_survive(own: Served) -
         caller.client.close()
     with own.client() as client:
         assert As.with_token(client, caller.token).get("/nodes").status_code == 200
-        assert "fleet_http_request_seconds_count" in client.get("/metrics").text
+        assert "fleet_http_request_seconds_count" in client.get("/metrics", headers=AS_SCRAPER).text
     assert "api.worker_ended" in events(own)
 
 
@@ -247,7 +247,7 @@ def test_database_outage_returns_503_until_recovery(tmp_path: Path, own_mariadb:
             assert answer.headers["retry-after"] == "1"
             assert "Traceback" not in json.dumps(document)
         assert caller.client.get("/healthz").status_code == 200
-        metrics = caller.client.get("/metrics")
+        metrics = caller.client.get("/metrics", headers=AS_SCRAPER)
         assert metrics.status_code == 200
         assert "fleet_ledger_up 0.0" in metrics.text
         own_mariadb.restart()

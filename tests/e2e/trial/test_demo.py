@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 
@@ -184,6 +185,8 @@ def test_printed_commands_work_from_any_directory(
     assert "running" in typed.stdout
     assert "node registered" in typed.stdout
     assert (state / "admin.key").read_text().strip() not in (state / "env.sh").read_text()
+    scraper = {"Authorization": f"Bearer {(state / 'metrics.token').read_text().strip()}"}
+    assert httpx.get(f"http://127.0.0.1:{port}/metrics", headers=scraper, timeout=60).status_code == 200
 
 
 @pytest.mark.soak

@@ -28,6 +28,8 @@ from tests.support.ledger.example_settings import state_example_settings
 from tests.support.programs.forked_daemons import ForkedDaemon
 
 SECRET = "a-secret-that-only-tests-know-0123456789"
+METRICS_TOKEN = "a-token-for-scrapes-that-is-long-enough"
+AS_SCRAPER = {"Authorization": f"Bearer {METRICS_TOKEN}"}
 START_SECONDS = 180
 ANSWER_SECONDS_MAX = 60
 """The client timeout. It is generous because only a hang is a failure."""
@@ -72,7 +74,7 @@ class Served:
             f"DATABASE_URL={database_url}\nREDIS_URL={redis_url}\nADMIN_KEY_FILE={self.key_file}\n"
             f"API_PORT={self.port}\nAPI_WORKERS={workers}\nAUTH_SECRET={SECRET}\nNODE_NAME=control\n"
             f"BLOBS_PATH={folder}/blobs\nXTERM_PATH={folder}/xterm\nNOVNC_PATH={folder}/novnc\n"
-            f"SNAPSHOTS_PATH={folder}/snapshots\nSNAPSHOTS_RESERVATION_GB=0\n"
+            f"SNAPSHOTS_PATH={folder}/snapshots\nSNAPSHOTS_RESERVATION_GB=0\nMETRICS_TOKEN={METRICS_TOKEN}\n"
         )
 
     def __enter__(self) -> Self:

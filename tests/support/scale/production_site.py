@@ -24,6 +24,7 @@ from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
 from fleet.trial.processes import Processes
 from tests.servers import HOST, MariaDBServer, RedisServer, free_port
+from tests.support.api.served import AS_SCRAPER, METRICS_TOKEN
 from tests.support.programs.releases import TODAY, Release
 
 # A buffer pool that holds everything, as a production server has; the rest is the tests' server.
@@ -189,10 +190,10 @@ class ProductionSite:
         )
 
     def get(self, path: str, host: int = 0) -> int:
-        """Read a page without a token on a new connection, as a probe or Prometheus does. Return the status."""
+        """Read a page on a new connection, as a probe or Prometheus does. Return the status."""
         tls = ssl.create_default_context(cafile=self.certificate)
         with closing(http.client.HTTPSConnection(HOST, self.ports[host], timeout=60, context=tls)) as connection:
-            connection.request("GET", path)
+            connection.request("GET", path, headers=AS_SCRAPER)
             response = connection.getresponse()
             response.read()
             return response.status
@@ -228,6 +229,7 @@ def production_site(
             "DATABASE_URL": database_url,
             "REDIS_URL": f"rediss://{HOST}:{tls_port}/0",
             "AUTH_SECRET": secrets.token_urlsafe(48),
+            "METRICS_TOKEN": METRICS_TOKEN,
             "ADMIN_KEY_FILE": str(folder / "admin.key"),
             "API_TLS_CERT_FILE": certificate,
             "API_TLS_KEY_FILE": key,

@@ -41,6 +41,13 @@ def test_every_problem_code_has_series(admin: As) -> None:
     assert [code for code in CODES if f'fleet_http_problems_total{{code="{code}"}}' not in text] == []
 
 
+@pytest.mark.parametrize("authorization", ["", "Bearer ", "Bearer wrong"])
+def test_metrics_are_closed_although_no_token_is_set_for_them(admin: As, authorization: str) -> None:
+    answer = admin.client.get("/metrics", headers={"Authorization": authorization})
+
+    assert "METRICS_TOKEN" in assert_problem(answer, 401, "unauthenticated")["detail"]
+
+
 def test_login_body_is_limited_to_4_kib(admin: As) -> None:
     body = b'{"namespace": "a", "key": "b"}'
 

@@ -229,10 +229,8 @@ class ApiKeys:
     xterm_path: str = key("/usr/share/nodejs/xterm", _PATH, "directory of xterm.js, for the web console's terminal")
     novnc_path: str = key("", or_empty(_PATH), "directory of noVNC; not set: /usr/share/novnc, else /opt/sf/novnc")
     auth_secret: str = key(None, _SECRET, "signs the tokens; the same on all API machines", secret=True)
-    metrics_token: str = key(None, _SECRET, "bearer token for /metrics; not set: none is required", secret=True)
-    metrics_guests_max: int = key(
-        "0", whole(0, 10_000), "guests whose load /metrics shows, with their names; needs METRICS_TOKEN"
-    )
+    metrics_token: str = key(None, _SECRET, "bearer token that opens /metrics and nothing else", secret=True)
+    metrics_guests_max: int = key("0", whole(0, 10_000), "guests whose load /metrics shows, with their names")
     snapshots_path: str = key("/var/lib/sf/snapshots", _PATH, "directory of snapshots; all control hosts must share it")
     snapshots_reservation_gb: Decimal = key("5", decimal(0, 10**7), "disk in GiB kept free in SNAPSHOTS_PATH")
     admin_key_file: str = key(

@@ -32,6 +32,9 @@ sf_backup_hosts: >-
 sf_auth_secret_file: "{{ sf_secrets_dir | expanduser | realpath }}/auth.secret"
 sf_generated_auth_secret: >-
   {{ lookup('ansible.builtin.file', sf_auth_secret_file) if sf_auth_secret_file is file else '' }}
+sf_metrics_token_file: "{{ sf_secrets_dir | expanduser | realpath }}/metrics.token"
+sf_generated_metrics_token: >-
+  {{ lookup('ansible.builtin.file', sf_metrics_token_file) if sf_metrics_token_file is file else '' }}
 sf_lacks_database: "{{ 'control' in group_names and not groups.get('mariadb') }}"
 sf_lacks_redis: "{{ sf_daemons | length > 0 and not groups.get('redis') }}"
 
