@@ -90,8 +90,27 @@ def listed(controller, source, *arguments, **variables):
     return {name: set(group.get("hosts", ())) for name, group in found.items()}, hostvars
 
 
+def test_tag_of_a_tenant_reaches_no_play_of_the_admin_unasked(controller, source, admin):
+    def find(**options):
+        return {"fleet.cloud.instance_info": {"tags": ["role=web"], "ca_file": admin.ca_file, **options}}
+
+    tasks = {
+        "own": find(),
+        "all": find(all_namespaces=True),
+        "both": find(all_namespaces=True, namespace="shop") | {"ignore_errors": True},
+        "group": {"debug": {"msg": "{{ groups.tag_role_web }}"}},
+    }
+
+    played = controller.play(tasks, inventory=source())
+
+    assert played["group"]["msg"] == ["web"]
+    assert [instance["namespace"] for instance in played["own"]["instances"]] == ["system"]
+    assert {instance["namespace"] for instance in played["all"]["instances"]} == {"system", "shop"}
+    assert "exclude each other" in played["both"]["msg"]
+
+
 def test_admin_gets_groups_and_addresses(controller, source, uuids):
-    groups, hostvars = listed(controller, source(), "-i", "all.shop,")
+    groups, hostvars = listed(controller, source(all_namespaces=True), "-i", "all.shop,")
 
     twins = {f"twin.shop_{uuids[name][:8]}" for name in ("first twin", "second twin")}
     shop = {"web.shop", "localhost.shop", f"all.shop_{uuids['all'][:8]}", *twins}
@@ -161,9 +180,12 @@ def test_forwarded_port_of_a_distant_node_needs_a_jump(controller):
 
 def test_text_of_a_tenant_is_no_template_also_from_the_cache(controller, source, admin, uuids):
     cache = {"cache": True, "cache_plugin": "ansible.builtin.jsonfile", "cache_connection": "cache"}
-    path = source(tags=["note"], compose={"copied": "fleet_tags.note"}, **cache)
+    path = source(namespaces=["shop"], tags=["note"], compose={"copied": "fleet_tags.note"}, **cache)
     tasks = {
-        "list": {"fleet.cloud.instance_info": {"tags": ["note"], "ca_file": admin.ca_file}, "register": "found"},
+        "list": {
+            "fleet.cloud.instance_info": {"namespace": "shop", "tags": ["note"], "ca_file": admin.ca_file},
+            "register": "found",
+        },
         "print": {"debug": {"msg": ["{{ fleet_tags.note }}", "{{ copied }}", "{{ found.instances[0].tags.note }}"]}},
         "change": {
             "fleet.cloud.instance": {
@@ -193,6 +215,7 @@ def test_failures_and_warnings_show_their_message_and_no_literal_key(controller,
             "login failed": {"api_key": wrong_key},
             f"{dead} does not answer": {"api_url": dead},
             "Valid values are: auto, always, never": {"jump": "sometimes"},
+            "exclude each other": {"namespaces": ["shop"], "all_namespaces": True},
             "filters failed": {"filters": ["misspelled > 1"], "strict": True},
             "Could not set broken": {"compose": {"broken": "misspelled"}, "strict": True},
             "templating delimiters": {"filters": ["{{ fleet_cpus > 0 }}"]},

@@ -18,8 +18,8 @@ DOCUMENTATION = r"""
 name: instances
 short_description: The instances of a fleet
 description:
-  - Reads the instances that the key sees. A read-only key is enough. The file's name must end in C(fleet.yml) or
-    C(fleet.yaml).
+  - Reads the instances of the key's namespace. A read-only key is enough. The file's name must end in C(fleet.yml)
+    or C(fleet.yaml).
   - Each field of an instance becomes a variable, such as C(fleet_uuid), C(fleet_node) and C(fleet_tags).
     Their text is never evaluated as a template.
   - The groups are C(namespace_NAME), C(node_NAME), C(state_STATE), C(tag_KEY) and C(tag_KEY_VALUE). In them, an
@@ -36,10 +36,14 @@ options:
     required: true
     choices: [fleet.cloud.instances]
   namespaces:
-    description: Only the instances of these namespaces. By default, the admin sees all.
+    description: The instances of these namespaces, instead of those of the key's own.
     type: list
     elements: str
     default: []
+  all_namespaces:
+    description: The instances of every namespace that the key sees. Tenants choose their tags, and so their groups.
+    type: bool
+    default: false
   tags:
     description: Only the instances that have all these tags. Write each as C(key) or C(key=value).
     type: list
@@ -152,8 +156,17 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):  # type: i
         self.templar.available_variables = self._vars
         return {name: self.templar.template(self.get_option(name)) for name in CONNECTION_OPTIONS}
 
+    def _namespaces(self, own_namespace: str) -> list[str | None]:
+        """None stands for all."""
+        named = self.get_option("namespaces")
+        if not self.get_option("all_namespaces"):
+            return list(dict.fromkeys(named or [own_namespace]))
+        if named:
+            raise AnsibleParserError("namespaces and all_namespaces exclude each other; keep one of them")
+        return [None]
+
     def _documents(self, client: Client, path: str, *, may_read_cache: bool) -> list[dict[str, Any]]:
-        namespaces = self.get_option("namespaces")
+        namespaces = self._namespaces(client.namespace)
         tags = self.get_option("tags")
         # The environment can point the same file at another cluster.
         source = json.dumps([client.urls, client.namespace, namespaces, tags])
@@ -162,7 +175,7 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):  # type: i
         documents: list[dict[str, Any]] | None = self.cache.get(cache_key) if uses_cache and may_read_cache else None
         if documents is None:
             documents = []
-            for namespace in dict.fromkeys(namespaces or [None]):
+            for namespace in namespaces:
                 documents += client.iterate("/instances", namespace=namespace, tag=tags)
             if uses_cache:
                 self.cache[cache_key] = documents

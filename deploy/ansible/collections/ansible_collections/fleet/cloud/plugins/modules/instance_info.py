@@ -12,8 +12,12 @@ options:
     description: Only the instances of this name.
     type: str
   namespace:
-    description: Only those of this namespace. By default, the admin sees all namespaces.
+    description: Only those of this namespace. The default is the key's own.
     type: str
+  all_namespaces:
+    description: Those of every namespace that the key sees, instead of one.
+    type: bool
+    default: false
   node:
     description: Only those on this node.
     type: str
