@@ -15,7 +15,6 @@ from typer.core import TyperCommand
 from typer.models import CommandInfo
 
 import fleet
-from fleet.cli import alias
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.parsing.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.parsing.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
@@ -191,8 +190,6 @@ def global_options(
 
 
 def main() -> None:
-    if Path(sys.argv[0]).name == alias.NAME:
-        alias.explain(sys.argv[1:], os.environ)
     sys.exit(run(sys.argv[1:]))
 
 

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.support.api.served import As, Ended, Names, Served, clean_environment
+from tests.support.programs import outside_tools
 
 pytestmark = pytest.mark.system
 
@@ -161,7 +162,10 @@ def test_decision_is_shown_with_its_events(fleet: Callable[..., Ended]) -> None:
     assert len(items) == len(lines)
 
 
-def test_documented_procedure_finds_instances_with_weights(served: Served, new_name: Names, tmp_path: Path) -> None:
+@pytest.mark.parametrize("program", ["sf-client", "fleet"])
+def test_documented_procedure_finds_instances_with_weights(
+    served: Served, new_name: Names, tmp_path: Path, program: str
+) -> None:
     name = new_name("weights")
     with served.namespace(name) as owner:
         weighted = created(owner, affinity={"static-runner": -10})["uuid"]
@@ -170,17 +174,22 @@ def test_documented_procedure_finds_instances_with_weights(served: Served, new_n
         created(owner, metadata={"note": "x"})
         with served.admin() as admin:
             key = admin.post(f"/auth/namespaces/{name}/keys", {"name": "script"}).json()["key"]
+    folder = Path(sys.executable).parent if program == "fleet" else outside_tools.bin_folder("shakenfist-client")
     environment = {
         **clean_environment(),
-        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}",
+        "SHAKENFIST_API_URL": f"{served.url}/sf",
+        "SHAKENFIST_NAMESPACE": name,
+        "SHAKENFIST_KEY": key,
         "FLEET_URL": served.url,
         "FLEET_NAMESPACE": name,
         "FLEET_KEY": key,
         "XDG_CACHE_HOME": str(tmp_path),
     }
 
+    script = FIND_WEIGHTS.replace("sf-client", program)
     ended = subprocess.run(
-        ["bash", "-c", FIND_WEIGHTS], env=environment, capture_output=True, text=True, timeout=120, check=True
+        ["bash", "-c", script], env=environment, capture_output=True, text=True, timeout=120, check=True
     )
 
     assert sorted(ended.stdout.splitlines()) == sorted(
