@@ -27,6 +27,11 @@
         name: sf
         tasks_from: batch
 
+    - name: Require a key for Ceph's servers before any guest moves
+      ansible.builtin.include_role:
+        name: sf_patch
+        tasks_from: ceph_require_key
+
     - name: Read the node's scheduling
       ansible.builtin.command:
         argv: "{{ sf_fleet + ['--json', 'node', 'show', sf_node_name] }}"

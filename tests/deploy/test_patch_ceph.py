@@ -117,8 +117,11 @@ def test_needed_monitor_is_refused(cluster):
             ceph.run("config-key", "dump")
 
 
-def test_host_with_servers_gets_a_warning_without_the_key(play):
-    done = play(step("hold"), sf_patch_ceph_keyring="")
+def test_host_with_servers_is_refused_without_the_key(play, tmp_path):
+    reboot = {"ansible.builtin.command": f"touch {tmp_path}/rebooted"}
 
-    assert done.returncode == 0, done.output
-    assert "sf_patch_ceph_keyring is not set" in " ".join(done.output.split())
+    done = play(step("hold"), reboot, sf_patch_ceph_keyring="")
+
+    assert done.returncode != 0, done.output
+    assert "Set sf_patch_ceph_keyring" in " ".join(done.output.split())
+    assert not (tmp_path / "rebooted").exists()

@@ -1,15 +1,6 @@
 ---
-- name: Look for Ceph's servers on the host
-  ansible.builtin.command:
-    argv: [bash, -s]
-    stdin: "{{ lookup('ansible.builtin.file', 'ceph-identity.sh') }}"
-    strip_empty_ends: false
-  register: sf_patch_identity
-  changed_when: false
-  check_mode: false
-
-- name: Warn of Ceph's servers
-  ansible.builtin.import_tasks: ceph_warn.yml
+- name: Require a key for Ceph's servers
+  ansible.builtin.import_tasks: ceph_require_key.yml
 
 - name: Ask Ceph
   when: sf_patch_ceph_keyring != ''

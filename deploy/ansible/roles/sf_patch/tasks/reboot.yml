@@ -27,8 +27,9 @@
     - name: Require that Ceph can still do without the host
       ansible.builtin.import_tasks: ceph_hold.yml
 
-    - name: Warn of Ceph's servers
-      ansible.builtin.import_tasks: ceph_warn.yml
+    # Servers that were down when the run began may have started since.
+    - name: Require a key for Ceph's servers
+      ansible.builtin.import_tasks: ceph_require_key.yml
 
     # The upgrade can take an hour, and can restart this host's servers.
     - name: Require that the other servers can still stand in
