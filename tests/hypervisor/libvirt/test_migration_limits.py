@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt import migration
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.migration import UNLIMITED_MB
 from fleet.model.disks import DEFAULT_POOL, Disk
@@ -113,8 +114,38 @@ def test_migration_waits_for_the_backup_of_another_program_and_never_aborts_it(n
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
 
 
+@pytest.mark.parametrize(("fixed_in", "is_paused"), [((99, 0), True), ((5, 1), False)])
+def test_emulator_that_misses_writes_sends_the_memory_of_a_paused_guest(
+    nodes, tiny_image, monkeypatch, fixed_in, is_paused
+):
+    monkeypatch.setattr(migration, "EMULATOR_TRACKS_WRITES_SINCE", fixed_in)
+    a, b = nodes
+    if not a.driver.abilities().emulated:
+        pytest.skip("KVM tracks all writes")
+    guest = replace(GUEST, disk_gb=0, boot=put_tiny(tiny_image, a.folder))  # the speed limit also slows the disk
+    put_tiny(tiny_image, b.folder)
+    a.driver.create(guest)
+    b.driver.receive(guest)
+    domain = domain_on(a)
+    paused_in_copy = []
+
+    def has_seen_the_copy():
+        if domain.jobStats().get("memory_processed"):
+            paused_in_copy.append(a.states() == {UUID: DomainState.PAUSED})
+        return bool(paused_in_copy)
+
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint, bandwidth_mb=1, cancelled=has_seen_the_copy))
+
+    assert paused_in_copy == [is_paused]
+    assert a.states() == {UUID: DomainState.RUNNING}
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
+    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+
+
 @pytest.mark.soak
-def test_busy_guest_is_throttled_and_stays_until_it_is_told_to_finish(nodes, tiny_image):
+def test_busy_guest_is_throttled_and_stays_until_it_is_told_to_finish(nodes, tiny_image, monkeypatch):
+    monkeypatch.setattr(migration, "EMULATOR_TRACKS_WRITES_SINCE", (0, 0))  # a paused guest is never throttled
     a, b = nodes
     guest = replace(GUEST, memory_mb=160, boot=put_tiny(tiny_image, a.folder), user_data=DIRTY_MEMORY)
     put_tiny(tiny_image, b.folder)

@@ -120,7 +120,9 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
     if shared:
         b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.driver.migration_uri, shared=a.folder))
         # libvirt does not take a local folder for shared storage.
-        monkeypatch.setattr(libvirt, "VIR_MIGRATE_LIVE", libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_UNSAFE)
+        monkeypatch.setattr(
+            libvirt, "VIR_MIGRATE_PEER2PEER", libvirt.VIR_MIGRATE_PEER2PEER | libvirt.VIR_MIGRATE_UNSAFE
+        )
     a.driver.create(spec)
     wait_until_it_serves(a.driver)
     shared_pools = frozenset([DEFAULT_POOL] if shared else [])

@@ -4,6 +4,7 @@ libvirtd runs the migration and continues if the worker dies; the next attempt t
 guest is started paused and without its hardware, so that the same mechanism copies its disks.
 """
 
+import json
 import threading
 import time
 from base64 import urlsafe_b64encode
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 from uuid import uuid4
+from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.disk_rules import lacks_disk
@@ -57,6 +59,8 @@ ABORT_SECONDS: Final = 60.0
 # reads; GnuTLS renews its key after 16 million records, is not thread-safe then, and QEMU crashes with its guest.
 MEMORY_CONNECTIONS: Final = 2
 MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt them
+# An older emulator misses some of a running guest's writes, and so sends outdated memory.
+EMULATOR_TRACKS_WRITES_SINCE: Final = (9, 0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -262,12 +266,13 @@ class OutgoingMigration:
         disks = read_definition(live_xml).disks
         copied = [disk.target for disk in disks if disk.pool not in self.spec.shared_pools]
         flags = (
-            lib.VIR_MIGRATE_LIVE
-            | lib.VIR_MIGRATE_PEER2PEER
+            lib.VIR_MIGRATE_PEER2PEER
             | lib.VIR_MIGRATE_PERSIST_DEST
             | lib.VIR_MIGRATE_UNDEFINE_SOURCE
             | lib.VIR_MIGRATE_AUTO_CONVERGE
         )
+        if self._tracks_all_writes(domain, live_xml):  # otherwise libvirt pauses the guest once its disks are copied
+            flags |= lib.VIR_MIGRATE_LIVE
         if paused:
             flags |= lib.VIR_MIGRATE_PAUSED
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
@@ -317,6 +322,14 @@ class OutgoingMigration:
                 if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
                     raise
         domain.migrateToURI3(self.spec.endpoint.uri, parameters, flags)
+
+    def _tracks_all_writes(self, domain: Any, live_xml: str) -> bool:
+        """Ask the guest's own process, which may be older than the installed QEMU."""
+        if ET.fromstring(live_xml).get("type") != "qemu":  # noqa: S314 - libvirt wrote it
+            return True
+        answer = self.link.libvirt_qemu.qemuMonitorCommand(domain, '{"execute": "query-version"}', 0)
+        version = json.loads(answer)["return"]["qemu"]
+        return (version["major"], version["minor"]) >= EMULATOR_TRACKS_WRITES_SINCE
 
     def _require_copies_are_files(self, stored: ParsedDomain) -> None:
         """The destination opens a network disk under the same name, so libvirt would copy it onto itself."""
