@@ -62,20 +62,20 @@ def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
         assert web.boot_id() == boot_id
 
 
-def test_guest_of_the_older_processor_migrates_to_the_newer_and_back(lab):
-    with created(lab, "old", "--node h2") as old:
+def test_new_guest_migrates_to_the_older_processor_and_back(lab):
+    with created(lab, "old", "--node h1") as old:
         old.wait_for_boot()
         boot_id = old.boot_id()
         assert NEWER_FEATURE not in cpu_flags(old)
 
-        for machine in (lab.h1, lab.h2):
+        for machine in (lab.h2, lab.h1):
             lab.complete(f"instance migrate old --to {machine.name}")
             old.assert_confined_kvm(machine)
             assert old.boot_id() == boot_id
 
 
 def test_guest_of_the_newer_processor_is_refused_beforehand_and_moves_when_stopped(lab):
-    with created(lab, "new", "--node h1") as new:
+    with cpu_model(lab, "host-model"), created(lab, "new", "--node h1") as new:
         new.wait_for_boot()
         assert NEWER_FEATURE in cpu_flags(new)
         new.write("on h1")

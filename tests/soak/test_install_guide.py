@@ -38,7 +38,6 @@ def shell(site, script, enter=None):
 
 def follow(site, step, enter=None):
     began = time.monotonic()
-    step = step.replace("Haswell-noTSX", "Westmere")  # as the guide says for hosts without KVM
     output = shell(site, step.replace("INVENTORY", "~/fleet-site/hosts.yml"), enter)
     print(f"{output[-1500:]}\n{step.splitlines()[0]} ...: {time.monotonic() - began:.0f} s", flush=True)
 

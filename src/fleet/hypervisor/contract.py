@@ -27,6 +27,7 @@ from fleet.model.domains.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import refused
 from fleet.model.domains.guest_info import GuestInfo
+from fleet.model.domains.shared_cpu import SharedCpu
 from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.image import Image
 from fleet.model.instances.sizes import GuestSizes, Size
@@ -56,6 +57,7 @@ class MigrationSpec:
     hardware: Assignment = NO_HARDWARE  # on the destination
     is_offline: bool = False  # a pool is offline and `cancelled` is true, so the driver aborts without using a file
     machine: str = ""  # the new machine type of a guest that is off; empty: it stays
+    shared_cpu: SharedCpu | None = None  # likewise, its new processor
     buffered_disks: tuple[str, ...] = ()  # the result of the destination's `receive`
     keeps_io_thread: bool = False  # the destination has `Feature.IO_THREAD`
     bandwidth_mb: int = 0  # MiB/s; 0: no limit

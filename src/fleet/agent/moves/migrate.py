@@ -124,6 +124,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         hardware=job.hardware,
         is_offline=is_offline,
         machine=job.machine,
+        shared_cpu=job.shared_cpu,
         keeps_io_thread=job.keeps_io_thread,
         buffered_disks=job.buffered_disks,
         bandwidth_mb=job.bandwidth_mb,

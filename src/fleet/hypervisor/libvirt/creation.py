@@ -18,6 +18,7 @@ from fleet.hypervisor.libvirt.disks.opening import require_no_writer
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.hardware.assignment import HardwareAssigner
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
+from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
 from fleet.hypervisor.libvirt.host import Host, has_network, has_room_for_native_io
 from fleet.hypervisor.libvirt.network import filters
 from fleet.hypervisor.libvirt.power import START_SECONDS
@@ -45,6 +46,7 @@ class GuestCreation:
     storage: GuestStorage
     access: DiskAccess
     confinement: Confinement
+    cpu_features: CpuFeatures
     hardware: HardwareAssigner
     data_disks: DataDisks
     images: ImageCache
@@ -155,6 +157,9 @@ class GuestCreation:
                 spec = self.access.tpm.provide_for_new_domain(spec, root)
                 files = replace(files, uefi=uefi, cdroms=self.images.cdrom_paths(spec.cdroms))
                 xml = domain_xml(spec, host, files, attached, shared)
+                if spec.shared_cpu is not None:
+                    rewrite = partial(self.cpu_features.with_shared_cpu, xml=xml, shared=spec.shared_cpu)
+                    xml = self.link.call(rewrite, START_SECONDS)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
                 start = partial(self._start_new, spec=spec, xml=xml)
                 launch.follow(self.link, spec.uuid, start, power_limits.START.seconds(spec.memory_mb), progress)

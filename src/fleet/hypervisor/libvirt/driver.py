@@ -168,6 +168,7 @@ class LibvirtHypervisor(Hypervisor):
             storage=self._storage,
             access=self._access,
             confinement=self._confinement,
+            cpu_features=self._cpu_features,
             hardware=self._hardware,
             data_disks=self._data_disks,
             images=self.images,
@@ -555,6 +556,7 @@ class LibvirtHypervisor(Hypervisor):
             rewrite=rewrite,
             tpm=self._tpm,
             confinement=self._confinement,
+            cpu_features=self._cpu_features,
         ).run()
         moved_variables.remove_old(self._storage, former)
         self._link.changed(spec.uuid)
@@ -583,9 +585,12 @@ class LibvirtHypervisor(Hypervisor):
             if seed := self._seeds.get(uuid):
                 info = replace(info, host_name=seed.host_name, seed_utc_offset_seconds=seed.utc_offset_seconds)
             networks = [attachment.among(self.networks) for attachment in known.attachments]
+            cpu = self._cpu_features.of_guest(domain)
             return replace(
                 info,
-                cpu_features=self._cpu_features.of_guest(domain),
+                cpu_features=cpu.features,
+                cpu_model=cpu.model,
+                cpu_is_flexible=cpu.is_flexible,
                 panic_device=known.has_panic_device,
                 board_version=known.board_version,
                 sata_disks=known.sata_disks,

@@ -32,9 +32,10 @@ from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.mirror_bandwidth import NO_LIMIT, share_bandwidth
 from fleet.hypervisor.libvirt.guest import arrival, full_pool
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
-from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
+from fleet.hypervisor.libvirt.hardware.cpu import CpuFeatures
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.pki import TLS
+from fleet.hypervisor.libvirt.xml.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_names, with_network_access
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
@@ -71,6 +72,7 @@ class OutgoingMigration:
     prepare: Callable[[Any], None]  # gets the domain before QEMU works on its files
     rewrite: Callable[[str], str]  # adapts the paths and networks of a definition to the destination
     confinement: Confinement
+    cpu_features: CpuFeatures
     tpm: GuestTpm
 
     def run(self) -> None:
@@ -278,6 +280,8 @@ class OutgoingMigration:
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
         if not self.spec.running:  # the stored definition here keeps its type, in case the migration fails
             stored_xml = with_machine(stored_xml, read_definition(live_xml).machine)
+            if self.spec.shared_cpu is not None:
+                stored_xml = self.cpu_features.with_shared_cpu(domain.connect(), stored_xml, self.spec.shared_cpu)
         parameters: dict[str, str | int | list[str]] = {
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),

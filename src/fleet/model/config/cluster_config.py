@@ -60,7 +60,7 @@ _DAYS = whole(1, 36_500)
 # Plugins add strategies, so only the syntax is checked here. The service that stores the value looks the name up.
 _STRATEGY = matching(STRATEGY_PATTERN, f"the name of a strategy: {STRATEGY_SYNTAX}")
 _MACHINE_TYPE = matching(machine_types.SETTING_PATTERN, "common, or a type for each architecture: pc-q35-7.2,virt-7.2")
-_CPU_MODEL = matching(r"[A-Za-z0-9][\w.-]{0,62}", "host-model, or a libvirt model such as Skylake-Server-noTSX-IBRS")
+_CPU_MODEL = matching(r"[A-Za-z0-9][\w.-]{0,62}", "common, host-model, or the name of a libvirt model")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,7 +122,9 @@ class ClusterConfig(ReservationKeys):
     )
     reconcile_interval_seconds: int = key("300", whole(1, 86_400), "seconds between two passes of the reconciler")
     cleaner_delay_seconds: int = key("3600", whole(0, 30 * 86_400), "seconds a deleted namespace keeps its claims")
-    cpu_model: str = key("host-model", _CPU_MODEL, "the guests' CPU; in a mixed cluster, a model that all nodes have")
+    cpu_model: str = key(
+        "common", _CPU_MODEL, "the processor of new guests; `common`: the features that all nodes share"
+    )
     machine_type: str = key(
         machine_types.COMMON,
         _MACHINE_TYPE,

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 KVM: Final = "kvm"  # counts as a feature, also of a stopped guest
 EMULATED: Final = "tcg:"  # begins the name of a feature of the emulator
+FLEXIBLE_FACT: Final = "cpu_is_flexible"  # see `GuestInfo`
 FEATURES_MAX: Final = 1024
 _NAME: Final = re.compile(r"[a-z0-9_.:-]{1,64}")
 
@@ -32,9 +33,17 @@ def lacking(missing: Iterable[str]) -> str:
     )
 
 
-def of_guest(facts: Mapping[str, Any]) -> list[str]:
+def seen_by_guest(facts: Mapping[str, Any]) -> list[str]:
     """Read `as_fact` from an instance's facts."""
     return str(facts.get("cpu_features", "")).split()
+
+
+def of_guest(facts: Mapping[str, Any]) -> list[str]:
+    """Return what a migration needs of the destination."""
+    seen = seen_by_guest(facts)
+    if facts.get(FLEXIBLE_FACT):
+        return [KVM] if KVM in seen else []
+    return seen
 
 
 def as_fact(features: Iterable[str]) -> str:

@@ -8,6 +8,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk, pools_with_files, with_root
 from fleet.model.domains.board import FIRST_BOARD_VERSION
 from fleet.model.domains.domain import Domain, HasRecord
 from fleet.model.domains.driver_errors import Fault, HypervisorError, unfit_request
+from fleet.model.domains.shared_cpu import HOST_MODEL, SharedCpu
 from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.instances.stored_request import StoredRequest
@@ -52,7 +53,9 @@ class DomainSpec(HasRecord):
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     seed_utc_offset_seconds: int | None = None  # of its seed's dates; stored(0.3.0): None is the node's own zone
     machine: str = ""  # a versioned machine type; empty: the node's newest
-    cpu_model: str = "host-model"
+    cpu_model: str = HOST_MODEL  # a value of CPU_MODEL
+    shared_cpu: SharedCpu | None = None  # for `common`; None: it is unknown, so the guest gets the host's model
+    cpu_controls: tuple[str, ...] = ()  # features on top of a named model
     board_version: int = FIRST_BOARD_VERSION
     virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
     panic_device: bool = False  # stored(0.1.0): its guests have none, and never get one

@@ -12,6 +12,8 @@ class GuestInfo:
     machine: str = ""
     traits: GuestTraits = field(default_factory=GuestTraits)
     cpu_features: tuple[str, ...] = ()  # what a migration needs of the other node; see `model/domains/cpu_features.py`
+    cpu_model: str = ""  # in its definition; empty: it gets the processor of its host at each start
+    cpu_is_flexible: bool = False  # it is off, and would boot without `cpu_features` too
     panic_device: bool = False
     board_version: int = FIRST_BOARD_VERSION
     sata_disks: tuple[str, ...] = ()  # by name

@@ -5,6 +5,7 @@ Only nodes whose worker has reported run real guests. All other nodes are kept.
 
 from fleet.model.base.arch import ARM64, effective_arch
 from fleet.model.domains import machine_types
+from fleet.model.domains.shared_cpu import COMMON, HOST_MODEL
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -44,8 +45,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
 
 
 def required_cpu_model(frame: FleetColumns) -> str | None:
-    """None: each guest gets the model of its host."""
-    return None if frame.config.cpu_model == "host-model" else frame.config.cpu_model
+    """None: the guest's processor follows from what the nodes have."""
+    return None if frame.config.cpu_model in {COMMON, HOST_MODEL} else frame.config.cpu_model
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
@@ -80,6 +81,7 @@ STAGE = Filter(
         Example("a hypervisor that reports no machine types", request={"machine": "x"}, node={"worker": True}),
         Example("a `MACHINE_TYPE` that the node lacks", MACHINE, node=_NODE, config={"MACHINE_TYPE": "pc-q35-9.1"}),
         Example("a `MACHINE_TYPE` of another architecture", node=_NODE, config={"MACHINE_TYPE": "virt-9.1"}),
+        Example("the processor that all nodes share", node=_NODE, config={"CPU_MODEL": COMMON}),
         Example("`host-model`", node=_NODE, config={"CPU_MODEL": "host-model"}),
         Example("a CPU model that the node lacks", CPU_MODEL, node=_NODE, config={"CPU_MODEL": "Skylake-Server"}),
         Example("an x86 CPU model on arm64", node={**_NODE, "arch": "arm64"}, config={"CPU_MODEL": "Skylake-Server"}),

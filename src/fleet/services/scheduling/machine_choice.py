@@ -9,7 +9,7 @@ from fleet.services.base.context import Context
 
 def for_new_domain(ctx: Context, present: str, node_id: int) -> str:
     """A `present` type stays if the node has it. Empty: the node chooses."""
-    offered = _offer_of(ctx, node_id).machines
+    offered = offer_of(ctx, node_id).machines
     if not offered or present in offered:
         return present
     return _choose(ctx, set(offered)) or ""
@@ -24,7 +24,7 @@ def may_change(ctx: Context, instance: InstanceView) -> bool:
     """Whether a migration can give the guest another type. Memory fits only the type that it was made on."""
     if not instance.is_off or is_fixed(instance):
         return False
-    return bool(_offer_of(ctx, instance.node_id).machines)  # the new type is one that the source has too
+    return bool(offer_of(ctx, instance.node_id).machines)  # the new type is one that the source has too
 
 
 def for_migration(ctx: Context, instance: InstanceView, destination: int) -> str | None:
@@ -32,10 +32,10 @@ def for_migration(ctx: Context, instance: InstanceView, destination: int) -> str
     present = instance.guest.get("machine")
     if not present or not may_change(ctx, instance):
         return None
-    offered = _offer_of(ctx, destination).machines
+    offered = offer_of(ctx, destination).machines
     if present in offered:
         return None
-    return _choose(ctx, set(offered).intersection(_offer_of(ctx, instance.node_id).machines))
+    return _choose(ctx, set(offered).intersection(offer_of(ctx, instance.node_id).machines))
 
 
 def warnings_of(ctx: Context, instance: InstanceView, destination: int) -> tuple[str, ...]:
@@ -50,7 +50,7 @@ def _choose(ctx: Context, usable: set[str]) -> str | None:
     return machine_types.choose(ctx.configuration().machine_type, usable, offers)
 
 
-def _offer_of(ctx: Context, node_id: int | None) -> Offer:
+def offer_of(ctx: Context, node_id: int | None) -> Offer:
     nodes = ctx.views.recent_frame().nodes
     if node_id not in nodes.by_id or nodes.attributes[nodes.by_id[node_id]].awaits_worker():  # it has just joined
         nodes = ctx.views.peek().frame.nodes

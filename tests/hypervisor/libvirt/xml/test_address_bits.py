@@ -4,9 +4,9 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
+from fleet.hypervisor.libvirt.xml.cpu import with_plain_cpu
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", max_vcpus=8, libvirt_version=9_000_000)
 DEVICE = "<hostdev type='pci'><source><address bus='1'/></source></hostdev>"

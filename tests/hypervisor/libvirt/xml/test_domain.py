@@ -80,6 +80,7 @@ def test_machine_type_is_versioned_and_kept() -> None:
     ("model", "expected"),
     [
         ("host-model", {"mode": "host-model"}),
+        ("common", {"mode": "host-model"}),
         ("host-passthrough", {"mode": "host-passthrough", "migratable": "on"}),
         ("Skylake-Server", {"mode": "custom", "match": "exact"}),
     ],

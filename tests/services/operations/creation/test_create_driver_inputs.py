@@ -57,7 +57,7 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
     assert (spec.boot.id, spec.boot.initrd) == (IMAGE.id, IMAGE.initrd)
     assert (spec.ssh_keys, spec.user_data) == ((KEY,), "#!/bin/sh\ntrue")
     assert spec.interfaces == interfaces_of(created.uuid, {})
-    assert (spec.namespace, spec.cpu_model) == ("system", "host-model")
+    assert (spec.namespace, spec.cpu_model) == ("system", "common")
     assert progress == ["downloading tiny: 43 %", "downloading tiny: 43 %", "downloading tiny: 100 %"]
     assert rig.operation(created.operation_id).progress == ""
     assert rig.instance(created.uuid).guest == {

@@ -1,19 +1,31 @@
-"""Reads the CPU features of a node and of its guests, for `model/domains/cpu_features.py`. libvirt
-knows them only on x86.
+"""Reads the CPU features of a node and of its guests, and turns shared features into a guest's processor.
+
+libvirt knows the features only on x86.
 """
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.host import TEST, Host
+from fleet.hypervisor.libvirt.xml.cpu import LONG_MODE, OPTIONAL, PLAIN_MODEL, needs_no_feature, put_model
+from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.domains.cpu_features import EMULATED, KVM
+from fleet.model.domains.shared_cpu import SharedCpu
 
-PLAIN_MODEL: Final = "qemu64"  # every x86 host can run it
-CACHED_MAX: Final = 256
+CACHED_MAX: Final = 1024
 # Only libvirt 10 and newer name the details of nested virtualization, so an older node would seem to lack them.
 _NOT_COMPARED: Final = "vmx-"
 _HOST_MODEL: Final = ""
+_CUSTOM: Final = "cpu[@mode='custom'][model]"
+
+
+class GuestCpu(NamedTuple):
+    """See the fields of `GuestInfo`."""
+
+    features: tuple[str, ...] = ()
+    model: str = ""
+    is_flexible: bool = False
 
 
 class CpuFeatures:
@@ -31,26 +43,76 @@ class CpuFeatures:
             features = features | {KVM} | self._expanded(connection, "qemu", _HOST_MODEL)
         return tuple(sorted(features))
 
-    def of_guest(self, domain: Any) -> tuple[str, ...]:
-        """Return what another node must offer to take the guest as it is now."""
+    def of_guest(self, domain: Any) -> GuestCpu:
         connection = domain.connect()
         if self._link.host(connection).domain_type == TEST or self._link.definition(domain).domain.adopted:
-            return ()
-        is_active = domain.isActive()
-        is_saved = not is_active and domain.hasManagedSaveImage()
-        xml = domain.managedSaveGetXMLDesc(0) if is_saved else domain.XMLDesc(0)
-        definition = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+            return GuestCpu()
+        stored = _parsed(domain.XMLDesc(self._link.libvirt.VIR_DOMAIN_XML_INACTIVE))
+        model = stored.findtext(f"{_CUSTOM}/model", "")
+        if domain.isActive():
+            live = _parsed(domain.XMLDesc(0))
+            is_carried = live.findtext("cpu/model") == PLAIN_MODEL and model not in {"", PLAIN_MODEL}
+            if not is_carried:  # the processor of `with_plain_cpu` says nothing about the guest's
+                return GuestCpu(self._seen(connection, live), model)
+        elif domain.hasManagedSaveImage():
+            return GuestCpu(self._seen(connection, _parsed(domain.managedSaveGetXMLDesc(0))), model)
+        domain_type = stored.get("type", "")
+        accelerator = {KVM} if domain_type == KVM else set()
+        cpu = stored.find(_CUSTOM)
+        if cpu is None:
+            return GuestCpu(tuple(accelerator))
+        if needs_no_feature(cpu):
+            wanted = {_prefix(domain_type) + feature.attrib["name"] for feature in cpu.iterfind(OPTIONAL)}
+            return GuestCpu(tuple(sorted(wanted | accelerator)), model, is_flexible=True)
+        remove(cpu, OPTIONAL)
+        return GuestCpu(self._seen(connection, stored), model)
+
+    def with_shared_cpu(self, connection: Any, xml: str, shared: SharedCpu) -> str:
+        """Give a definition exactly the shared features."""
+        domain = _parsed(xml)
+        cpu = domain.find("cpu")
+        if cpu is None:
+            return xml
+        domain_type = domain.attrib["type"]
+        model = self._base_of(connection, domain_type, shared)
+        unshared = self._in_model(connection, domain_type, model).difference(shared.features)
+        put_model(cpu, model, optional=shared.features, disabled=unshared)
+        return ET.tostring(domain, encoding="unicode")
+
+    def _base_of(self, connection: Any, domain_type: str, shared: SharedCpu) -> str:
+        """Return the model that is most like the hosts: a guest's kernel chooses some defences by the model."""
+        mode = self._host_model(connection, domain_type)
+        own = PLAIN_MODEL if mode is None else mode.findtext("model", PLAIN_MODEL)
+        if shared.models is None or own in shared.models:
+            return own
+        likeness = {}
+        for model in shared.models:
+            features = self._in_model(connection, domain_type, model)
+            if LONG_MODE in features:
+                likeness[model] = len(features.intersection(shared.features))
+        return max(likeness, key=likeness.__getitem__, default=PLAIN_MODEL)
+
+    def _in_model(self, connection: Any, domain_type: str, model: str) -> set[str]:
+        cpu = ET.Element("cpu")
+        put_model(cpu, model)
+        return {name.removeprefix(EMULATED) for name in self._expanded(connection, domain_type, _model_xml(cpu))}
+
+    def _seen(self, connection: Any, definition: ET.Element) -> tuple[str, ...]:
+        """Return what another node must offer to take the guest of this definition."""
         domain_type = definition.get("type", "")
         features = self._expanded(connection, domain_type, _HOST_MODEL)
         # At a start, libvirt replaces `host-model` by a named model and the features that QEMU has really enabled.
-        if (cpu := definition.find("cpu[@mode='custom'][model]")) is not None:
+        if (cpu := definition.find(_CUSTOM)) is not None:
             # QEMU adds some features to every guest that no host model lists.
             features = features & self._expanded(connection, domain_type, _model_xml(cpu))
-        elif not is_active and not is_saved:
-            features = frozenset()
         if domain_type == KVM:
             features = features | {KVM}
         return tuple(sorted(features))
+
+    def _host_model(self, connection: Any, domain_type: str) -> ET.Element | None:
+        host = self._link.host(connection)
+        xml = connection.getDomainCapabilities(None, host.arch, host.machine, domain_type)
+        return _parsed(xml).find("cpu/mode[@name='host-model'][model]")
 
     def _expanded(self, connection: Any, domain_type: str, model_xml: str) -> frozenset[str]:
         host = self._link.host(connection)
@@ -74,35 +136,25 @@ class CpuFeatures:
         lib = self._link.libvirt
         hypervisor = (None, host.arch, host.machine, domain_type)
         if model_xml == _HOST_MODEL:
-            offer = ET.fromstring(connection.getDomainCapabilities(*hypervisor))  # noqa: S314 - libvirt wrote it
-            mode = offer.find("cpu/mode[@name='host-model'][model]")
+            mode = self._host_model(connection, domain_type)
             if mode is None:
                 return frozenset()
             model_xml = _model_xml(mode)
         flags = lib.VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES | lib.VIR_CONNECT_BASELINE_CPU_MIGRATABLE
-        expanded = ET.fromstring(connection.baselineHypervisorCPU(*hypervisor, [model_xml], flags))  # noqa: S314
+        expanded = _parsed(connection.baselineHypervisorCPU(*hypervisor, [model_xml], flags))
         names = [feature.attrib["name"] for feature in expanded.iterfind("feature[@policy='require']")]
-        prefix = "" if domain_type == KVM else EMULATED
-        return frozenset(prefix + name for name in names if not name.startswith(_NOT_COMPARED))
+        return frozenset(_prefix(domain_type) + name for name in names if not name.startswith(_NOT_COMPARED))
+
+
+def _parsed(xml: str) -> ET.Element:
+    return ET.fromstring(xml)  # noqa: S314 - libvirt or fleet wrote it
+
+
+def _prefix(domain_type: str) -> str:
+    return "" if domain_type == KVM else EMULATED
 
 
 def _model_xml(cpu: ET.Element) -> str:
     model = ET.Element("cpu", mode="custom", match="exact")
     model.extend(part for part in cpu if part.tag in {"model", "vendor", "feature"})
     return ET.tostring(model, encoding="unicode")
-
-
-def with_plain_cpu(xml: str) -> str:
-    """Rewrite the definition of a stopped guest for the paused start that carries it to another node.
-
-    With the CPU of this host, it could not arrive on an older one, although it would boot there.
-    """
-    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
-    cpu = domain.find("cpu")
-    if cpu is None or cpu.get("mode") == "custom" or domain.find("os/type[@arch='x86_64']") is None:
-        return xml
-    cpu.attrib = {"mode": "custom", "match": "exact", "check": "none"}
-    cpu[:] = [part for part in cpu if part.tag in {"topology", "numa", "maxphysaddr"}]
-    ET.SubElement(cpu, "model", fallback="forbid").text = PLAIN_MODEL
-    ET.SubElement(cpu, "feature", policy="disable", name="svm")
-    return ET.tostring(domain, encoding="unicode")

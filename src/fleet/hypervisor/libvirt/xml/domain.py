@@ -13,6 +13,7 @@ from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml import hardware as hardware_xml
 from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.board import board_version_in, put_newest_board
+from fleet.hypervisor.libvirt.xml.cpu import add_cpu
 from fleet.hypervisor.libvirt.xml.device_ports import ports_in
 from fleet.hypervisor.libvirt.xml.disk_bus import sata_disks_in
 from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
@@ -131,16 +132,7 @@ def domain_xml(
     add_boot(system, host, files, saves_buffers=bool(spec.request.get("max_memory_mb")) and not has_devices)
     add(add(domain, "features"), "acpi")
     if host.machine:
-        cpu = add(domain, "cpu")
-        if host.arch == AARCH64:  # it has no host model, and KVM runs no named one
-            cpu.set("mode", "host-passthrough" if host.domain_type == "kvm" else "maximum")
-        elif spec.cpu_model == "host-model":
-            cpu.set("mode", spec.cpu_model)
-        elif spec.cpu_model in {"host-passthrough", "maximum"}:
-            cpu.attrib.update(mode=spec.cpu_model, migratable="on")
-        else:
-            cpu.attrib.update(mode="custom", match="exact")
-            add(cpu, "model", text=spec.cpu_model, fallback="forbid")
+        add_cpu(domain, spec, host)
         add(domain, "iothreads", text="1")
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     add(domain, "on_reboot", text="restart")

@@ -36,7 +36,7 @@ from fleet.services.operations.engine.guest_facts import (
 from fleet.services.operations.engine.held_operation import HeldOperation
 from fleet.services.operations.moves import moved_networks
 from fleet.services.operations.moves.hardware_moves import assignment_on
-from fleet.services.scheduling import machine_choice
+from fleet.services.scheduling import cpu_choice, machine_choice
 
 NOT_KEPT_IN_DOMAIN: Final = fields_with(Domain.OMITS)
 
@@ -75,6 +75,12 @@ def definition_of(
     machine = instance.guest.get("machine", "")
     if operation.leased.kind in {OperationKind.CREATE, OperationKind.EVACUATE, OperationKind.REVIVE}:
         machine = machine_choice.for_new_domain(operation.ctx, machine, operation.leased.node_id)
+    if is_new:
+        cpu = cpu_choice.for_new_guest(operation.ctx, operation.leased.node_id)
+    elif operation.leased.kind in {OperationKind.EVACUATE, OperationKind.REVIVE}:
+        cpu = cpu_choice.for_recovered_guest(operation.ctx, instance, operation.leased.node_id)
+    else:
+        cpu = cpu_choice.as_present(operation.ctx, instance.guest)
     spec = DomainSpec(
         uuid=instance.uuid,
         name=instance.name,
@@ -115,7 +121,9 @@ def definition_of(
         board_version=board_version_of((disk_of or instance).guest),
         virtio_disks=virtio_disks_of(disk_of or instance),
         panic_device=not instance.lacks_panic_device,
-        cpu_model=operation.ctx.configuration().cpu_model,
+        cpu_model=cpu.model,
+        shared_cpu=cpu.shared,
+        cpu_controls=cpu.controls,
     )
     return Definition(replace(spec, **overrides))
 

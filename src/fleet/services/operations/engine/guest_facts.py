@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.disks import ROOT
-from fleet.model.domains import cpu_features, present_virtual_hardware
+from fleet.model.domains import cpu_features, present_virtual_hardware, shared_cpu
 from fleet.model.domains.board import BOARD, FIRST_BOARD_VERSION
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.domains.tpm import MISSING_TPM, TPM_TROUBLE, TpmTrouble
@@ -86,6 +86,10 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts[SEED_OFFSET] = guest.seed_utc_offset_seconds
     if guest.cpu_features:
         facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
+    if guest.cpu_model:
+        facts[shared_cpu.MODEL_FACT] = guest.cpu_model[:FACT_LENGTH_MAX]
+    if guest.cpu_is_flexible:
+        facts[cpu_features.FLEXIBLE_FACT] = True
     if guest.panic_device:
         facts["panic_device"] = True
     if guest.board_version > FIRST_BOARD_VERSION:

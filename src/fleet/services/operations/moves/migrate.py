@@ -50,6 +50,7 @@ from fleet.model.domains import cpu_features
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.domains.present_virtual_hardware import features_of_guest
+from fleet.model.domains.shared_cpu import SharedCpu
 from fleet.model.errors import Conflict, Forbidden, OperationLeaseLost, WorkerUnavailable
 from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -81,7 +82,7 @@ from fleet.services.operations.moves.migration_destinations import (
     reported_abilities,
 )
 from fleet.services.operations.node.node_queries import Copy, ask_variables, copy_on, take_console
-from fleet.services.scheduling import machine_choice
+from fleet.services.scheduling import cpu_choice, machine_choice
 
 ASK_AGAIN_SECONDS: Final = 15.0
 TURN_SECONDS: Final = 2.0  # between two tries of a copy that waits for other migrations from its node
@@ -100,7 +101,8 @@ class MigrationJob:
     uefi_code: str = ""  # for COPY: the destination's firmware
     secure_code: str = ""  # likewise, with Secure Boot
     hardware: Assignment = NO_HARDWARE  # for COPY: what the guest gets on the destination
-    machine: str = ""  # for COPY, like the next two; see `MigrationSpec`
+    machine: str = ""  # for COPY, like the next three; see `MigrationSpec`
+    shared_cpu: SharedCpu | None = None
     buffered_disks: tuple[str, ...] = ()
     keeps_io_thread: bool = False
     bandwidth_mb: int = 0  # for COPY: MiB/s; 0: no limit
@@ -183,6 +185,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
             throttle_seconds=config.migration_throttle_seconds,
             hardware=hardware,
             machine=machine_choice.for_migration(operation.ctx, instance, reservation.destination) or "",
+            shared_cpu=cpu_choice.for_migration(operation.ctx, instance, reservation.destination),
             buffered_disks=tuple(params.buffered_disks or ()),
             must_be_off=instance.is_off and bool(hardware or leased.refits or instance.request.get("gpus")),
             boot_spec=boot_spec_of(operation, instance) if instance.sleeping else None,
