@@ -23,7 +23,12 @@ def generate(folder: Path, **variables: object) -> str:
     play = {"hosts": "all", "gather_facts": False, "roles": ["sf_defaults"], "tasks": tasks}
     (folder / "play.yml").write_text(yaml.safe_dump([play]))
     hosts = inventory(folder, [{}], ["control"], ansible_connection="local")
-    given = {"sf_found": {"stdout_lines": ["/etc/sf/config"]}, "sf_secrets_dir": f"{folder}/secrets", **variables}
+    given = {
+        "sf_control_host": "host-0",
+        "sf_found": {"stdout_lines": ["/etc/sf/config"]},
+        "sf_secrets_dir": f"{folder}/secrets",
+        **variables,
+    }
     done = playbook(folder / "play.yml", hosts, "-e", json.dumps(given))
     assert done.returncode == 0, done.output[-4000:]
     return done.output

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import hmac
 import json
 import re
 from collections.abc import Sequence
@@ -31,6 +32,9 @@ TOKEN_CHARACTERS_MAX: Final = 2000
 SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
 NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
+NO_METRICS_TOKEN: Final = (
+    "the metrics need the bearer token that METRICS_TOKEN sets on this control host, or an admin's from POST /auth"  # noqa: S105
+)
 _PRINTABLE: Final = re.compile(r"[\x20-\x7e]{1,255}")
 _BEARER_DESCRIPTION: Final = "The token that `POST /auth` returns."
 _KEY_DESCRIPTION: Final = "1-255 printable characters, kept for a day"
@@ -138,8 +142,21 @@ async def _node_or_admin(request: Request, caller: CallerOrNodeDep) -> Caller:
     return caller
 
 
+async def require_scraper(request: Request, ctx: ContextDep, bearer: BearerDep) -> None:
+    """`METRICS_TOKEN` is checked without the database, because a scrape must report the database's outage."""
+    given = "" if bearer is None else bearer.credentials
+    metrics_token = ctx.settings.metrics_token
+    if metrics_token and hmac.compare_digest(given.encode(), metrics_token.encode()):
+        return
+    try:
+        caller = await authenticate(request, given)
+    except Unauthenticated:
+        raise Unauthenticated(NO_METRICS_TOKEN) from None
+    require_admin(caller)
+
+
 def refuses_tenants(route: Dependant) -> bool:
-    return route.call in {_admin, _node_or_admin} or any(map(refuses_tenants, route.dependencies))
+    return route.call in {_admin, _node_or_admin, require_scraper} or any(map(refuses_tenants, route.dependencies))
 
 
 async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHeader = None) -> RetryKey | None:

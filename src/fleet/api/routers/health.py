@@ -1,26 +1,17 @@
 """`/healthz` and `/readyz`, which need no login, and `/metrics`."""
 
-import hmac
-from typing import Final
-
 from fastapi import Depends, Request
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from pydantic import BaseModel
 from starlette.responses import PlainTextResponse, Response
 
-from fleet.api.dependencies import BearerDep, ContextDep, authenticate
+from fleet.api.dependencies import ContextDep, require_scraper
 from fleet.api.metrics import exposition
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import response_in_parts
 from fleet.ledger.records.control_plane import cluster_config
-from fleet.model.errors import Unauthenticated
-from fleet.services.access.authentication import require_admin
 from fleet.services.base.configuration import strategy_problem
-
-NO_METRICS_TOKEN: Final = (
-    "the metrics need the bearer token that METRICS_TOKEN sets on this control host, or an admin's from POST /auth"  # noqa: S105
-)
 
 router = make_router("health")
 
@@ -52,21 +43,8 @@ def readyz(ctx: ContextDep) -> HealthAnswer:
     return HealthAnswer(status="ok", database="ok", placement_strategy=problem or "ok")
 
 
-async def _require_scraper(request: Request, ctx: ContextDep, bearer: BearerDep) -> None:
-    """`METRICS_TOKEN` is checked without the database, because a scrape must report the database's outage."""
-    given = "" if bearer is None else bearer.credentials
-    metrics_token = ctx.settings.metrics_token
-    if metrics_token and hmac.compare_digest(given.encode(), metrics_token.encode()):
-        return
-    try:
-        caller = await authenticate(request, given)
-    except Unauthenticated:
-        raise Unauthenticated(NO_METRICS_TOKEN) from None
-    require_admin(caller)
-
-
 @router.get(
-    "/metrics", operation_id="metrics", response_class=PlainTextResponse, dependencies=[Depends(_require_scraper)]
+    "/metrics", operation_id="metrics", response_class=PlainTextResponse, dependencies=[Depends(require_scraper)]
 )
 @reads_only
 def metrics(request: Request) -> Response:
