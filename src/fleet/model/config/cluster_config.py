@@ -40,6 +40,7 @@ DOCUMENT_DEFAULTS = {
     "ENFORCE_NEIGHBOUR_RULES": "false",
     "DEFAULT_RESTART": "no",
     "SHOW_NODES_TO_TENANTS": "true",
+    "CPU_MODEL": "host-model",
 }
 # stored(0.5.0): its decisions, documents and inventories name these switches
 REMOVED_KEYS = {
