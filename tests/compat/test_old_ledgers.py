@@ -63,6 +63,7 @@ CHANGED = {
     r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
     r"/decisions/\S+ record remedies \d+ text": "reworded; the change and its result are compared",
     r"/admin/config/\w+ meaning": "the help text was reworded",
+    "/admin/config/CPU_MODEL (value|default|accepted)|/admin/snapshot config CPU_MODEL": "its default is `common`",
     "/admin/config items": "has more keys; each old one is asked for by itself",
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
     r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",

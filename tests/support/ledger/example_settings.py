@@ -18,6 +18,7 @@ def state_example_settings(db: Database) -> None:
 
     def write(conn: Connection) -> None:
         for name, value in DOCUMENT_DEFAULTS.items():
-            STATE.run(conn, name=name, value=value)
+            if name != "CPU_MODEL":  # no example depends on it, and real guests should have the default
+                STATE.run(conn, name=name, value=value)
 
     db.unit(write)

@@ -167,6 +167,7 @@ def test_sleepy_factor_has_an_alias() -> None:
         ("ENFORCE_NEIGHBOUR_RULES", "true", "false"),
         ("DEFAULT_RESTART", "on-failure", "no"),
         ("SHOW_NODES_TO_TENANTS", "false", "true"),
+        ("CPU_MODEL", "common", "host-model"),
     ],
 )
 def test_cluster_has_the_safe_default_and_a_document_that_of_the_specification(name, of_cluster, of_document):
