@@ -12,6 +12,7 @@ import pytest
 
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.disks.snapshot import SOCKETS_FOLDER
+from fleet.hypervisor.libvirt.xml import domain
 from fleet.model.disks import Disk
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import HypervisorError
@@ -163,6 +164,19 @@ def test_disks_of_a_fork_on_shared_storage_stay_with_the_worker(host_packages, h
     assert [copy.stat().st_mode & 0o777 for copy in copies] == [0o660] * 2
 
 
+@pytest.fixture
+def kernel_uses_one_vcpu(monkeypatch):
+    """QEMU 7.2 can go on running code that another emulated vCPU has patched, and Linux then hangs as it boots."""
+    add_boot = domain.add_boot
+
+    def add_boot_with_one_vcpu(system, *arguments, **options):
+        add_boot(system, *arguments, **options)
+        system.find("cmdline").text += " maxcpus=1"
+
+    monkeypatch.setattr(domain, "add_boot", add_boot_with_one_vcpu)
+
+
+@pytest.mark.usefixtures("kernel_uses_one_vcpu")
 def test_guest_on_nat_network_has_address(
     nat_host, host_packages: Path, hosts_folder: Path, tiny_image: TinyImage
 ) -> None:
@@ -175,7 +189,7 @@ def test_guest_on_nat_network_has_address(
     libvirt.open(uri).networkCreateXML(NETWORK)
 
     spec = DomainSpec(uuid=UUID, name="web", cpus=2, memory_mb=96, disk_gb=1, boot=put_tiny(tiny_image, folder))
-    spec = replace(spec, user_data="#!/bin/sh\necho queues: $(ls /sys/class/net/eth0/queues)\n")
+    spec = replace(spec, user_data="#!/bin/sh\necho queues: $(grep -oE '(in|out)put[.].' /proc/interrupts)\n")
     old = os.umask(0o077)  # the daemons' umask
     try:
         driver.create(spec)
@@ -204,7 +218,7 @@ def test_guest_on_nat_network_has_address(
     )
     assert UUID in page.stdout
     wait_until(
-        lambda: b"queues: rx-0 rx-1 tx-0 tx-1" in driver.console(UUID, 0, 100_000).content,
+        lambda: b"queues: input.0 output.0 input.1 output.1" in driver.console(UUID, 0, 100_000).content,
         seconds=BOOT_SECONDS_MAX,
         what="two queues in the guest",
     )
