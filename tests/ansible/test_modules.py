@@ -140,6 +140,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
             "failed: delete while protected": web(state="absent"),
             "changed: start": web(state="running", protected=False),
             "changed: reboot": web(state="rebooted"),
+            "changed: cut the power": web(state="rebooted", cut_power=True),
             "ok: list": task("instance_info", tags=["role=shop", "canary"]),
             "changed: check a delete": web(check=True, state="absent"),
             "changed: delete": web(state="absent", wait=False),
@@ -166,6 +167,8 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     assert (listed["metadata"], listed["placement_rules"]) == (whole["metadata"], [rule])
     assert admin.instances.get(created["uuid"]).state == "deleted"
     assert "stop" in {operation.kind for operation in admin.operations.list(instance="web")}
+    reboots = [operation for operation in admin.operations.list(instance=created["uuid"]) if operation.kind == "reboot"]
+    assert [reboot.shutdown_seconds for reboot in reboots] == [0, 120]
     assert "sesame" not in played.output
 
 

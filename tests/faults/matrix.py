@@ -43,6 +43,7 @@ from tests.faults.scenarios import (
     Fork,
     HardReboot,
     Idle,
+    IgnoredStop,
     InsertCdrom,
     MakeRoom,
     Migrate,
@@ -185,6 +186,7 @@ STEPS: Final = (
     Step(Sleep, "worker_after_settle_sleep"),
     Step(Wake, "worker_after_hypervisor_start"),
     Step(Wake, "worker_after_hypervisor_restore", also="libvirtd"),
+    Step(IgnoredStop, "worker_after_shutdown_timeout", also="api libvirtd mariadb"),
     Step(HardReboot, "api_after_power_commit_before_wake", also="redis"),
     Step(HardReboot, "worker_before_hypervisor_reboot", also="libvirtd qemu"),
     Step(HardReboot, "worker_after_hypervisor_power_off", also="libvirtd node"),
@@ -289,6 +291,8 @@ def cases(driver: str) -> Iterator[Case]:
             continue
         if driver == "libvirt" and step.scenario.storage:
             continue
+        if driver != "libvirt" and step.scenario.needs_qemu:
+            continue
         for victim in _victims(step):
             if driver == "libvirt" or (step.point != COPYING and victim not in HYPERVISOR_VICTIMS):
                 yield Case(step, victim)
@@ -320,7 +324,7 @@ def run(cluster: Cluster, case: Case) -> None:
     failures = [row for row in fleet_setup.rows(db, OUTCOMES, since=since) if row["state"] != "done"]
     print("outcome", case, failures or "done")
     may_fail = scenario.may_fail and cluster.hosts and case.victim not in CONTROL_VICTIMS
-    allowed = {"failed": may_fail, "cancelled": scenario.cancels}
+    allowed = {"failed": may_fail or scenario.must_fail, "cancelled": scenario.cancels}
     assert all(allowed.get(row["state"]) and row["reason"] for row in failures), failures
     scenario.check(done=not failures)
 

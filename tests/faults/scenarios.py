@@ -32,9 +32,11 @@ from tests.support.services.update_setup import history
 
 SMALL: Final = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "image": IMAGE}
 HOUR: Final = 3600
-# It prints the text after its code to the serial port, and halts.
+# It prints the text after its code to the serial port. Then it enables ACPI's power button, and obeys that.
 PROMPTING_SECTOR: Final = (
-    bytes.fromhex("31c0 8ed8 be167c ac 84c0 7406 baf803 ee ebf5 fa f4 ebfd") + b"rescue login: "
+    bytes.fromhex("31c0 8ed8 be2e7c ac 84c0 7406 baf803 ee ebf5")
+    + bytes.fromhex("ba0206 b80001 ef fb f4 ba0006 ed f6c401 74f5 ba0406 b80020 ef f4 ebfd")
+    + b"rescue login: "
 ).ljust(510, b"\0") + b"\x55\xaa"
 
 
@@ -45,6 +47,8 @@ class Scenario:
     home: str = SOURCE  # of the guest after a success
     may_fail = False  # if the victim is part of a hypervisor
     cancels = False
+    needs_qemu = False
+    must_fail = False
     storage = ""  # shared by both nodes, which only simulated ones can do
 
     def __init__(self, cluster: Cluster, point: str, victim: str) -> None:
@@ -191,7 +195,6 @@ class MoveDisk(Scenario):
 
 
 class Rescue(Scenario):
-    fields: ClassVar = {"shutdown_seconds": 1}  # a boot sector ignores the power button
     image = "prompting"
 
     def prepare(self) -> None:
@@ -391,6 +394,19 @@ class Wake(Sleepy):
 
     def request(self) -> None:
         self.post(f"/instances/{self.uuid}/start")
+
+
+class IgnoredStop(Scenario):
+    fields: ClassVar = {"shutdown_seconds": 1}
+    needs_qemu = True  # its boot sector ignores the power button
+    must_fail = True
+
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/stop")
+
+    def check(self, *, done: bool) -> None:
+        assert not done
+        self.expect(self.uuid, "running", SOURCE)
 
 
 class HardReboot(Scenario):

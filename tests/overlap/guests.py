@@ -1,7 +1,7 @@
 """A domain of a simulated host."""
 
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from fleet.model.domains.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.domains.domain_spec import DomainSpec
@@ -42,6 +42,7 @@ class Guest:
     starts: int = 0
     networks_revision: int = 0
     is_busy: bool = False  # it changes its memory faster than a migration copies it
+    ignores_shutdown: ClassVar[bool] = False  # a test sets it for all guests
 
     @property
     def used_hardware(self) -> Assignment:

@@ -346,6 +346,8 @@ class Host(HostCopies, HostFirmware, HostMigrations):
             raise_if_cancelled(cancelled)
             if guest.state is DomainState.CRASHED:
                 grace.before_cut(CutCause.CRASHED)
+            elif guest.ignores_shutdown and guest.is_active:
+                grace.before_cut(CutCause.TIMEOUT)
         self.halt(uuid, StopCause.FORCED if force else StopCause.GUEST)
 
     def reboot(self, uuid, cancelled=never, grace=DEFAULT_GRACE):
@@ -353,6 +355,8 @@ class Host(HostCopies, HostFirmware, HostMigrations):
             self.start(uuid)
         if uuid not in self.guests or self.guests[uuid].state is not DomainState.RUNNING:
             raise refused(f"domain {uuid} does not run")
+        if self.guests[uuid].ignores_shutdown:
+            grace.before_cut(CutCause.TIMEOUT)
 
     def resize(self, uuid, target, cancelled=never):
         guest = self._existing(uuid)

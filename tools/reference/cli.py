@@ -40,6 +40,26 @@ as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
 | `rebalance` | a constraint stays broken, or a node is not relieved |
 | `instance migrate`, `instance update`, `node drain`, `ctl rebuild-ledger` | refused, also without the flag |
 
+## Waiting
+
+With `--wait`, a command exits 0 only if it has reached its goal.
+It exits 1 if its work fails, is cancelled or outlasts the wait, and also:
+
+| command | exits with 1 if |
+|---|---|
+| `instance create`, `fork`, `recreate`, `import` | the new guest has crashed, is paused or is gone |
+| `instance start`, `reboot`, `rescue` | the guest is off, paused or panicked, or its node is missing |
+| `instance stop`, `delete` | the instance is in another state, for example because somebody has started it again |
+| `instance migrate --to` | the instance is on another node |
+| `instance resize --reboot` | the resize is still pending after the reboot |
+| `node evacuate` | an instance stays lost, or stays on a node that is only blocked |
+| `rebalance` | a move was skipped and not planned again, a constraint stays broken, or a node is not relieved |
+| `task show` | the task's own command would; for a maintenance, if a node was skipped or left out |
+| `snapshot verify` | a snapshot is spoiled, or `--instance` finds none |
+
+A resize, a new disk or a CD-ROM that a running guest gets only at its next start has reached its goal.
+The command says so.
+
 ## Output formats
 
 | option | output |

@@ -168,7 +168,7 @@ class InstanceAnswer(ResponseModel):
     machine: str = source("guest.machine", "", "The hypervisor's machine type; a cold move can change it")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     restart: RestartPolicy
-    shutdown_seconds: int = Field(description="A stop or reboot cuts the power after this time")
+    shutdown_seconds: int = Field(description="A stop or reboot fails if the guest needs longer")
     disk_iops: int = source("request.disk_iops", 0, "Operations a second for all its disks together; 0: no limit")
     disk_rate_mb: int = source("request.disk_rate_mb", 0, "MiB/s for all its disks together; 0: no limit")
     network_rate_mb: int = source("request.network_rate_mb", 0, "MiB/s for each interface and direction; 0: no limit")

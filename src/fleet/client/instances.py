@@ -133,7 +133,7 @@ class Accepted:
         """Return the instance once the work is done, or raise `WaitFailed` or `WaitTimeout`.
 
         The default is 5 minutes, or 6 hours for work that may copy a disk, plus `wait_for_capacity_seconds` and the
-        guest's time to shut down. Afterwards, `operation.power_cut` says whether that time ran out.
+        guest's time to shut down. A stop or reboot fails if that time runs out.
         """
         is_default = timeout is None
         timeout = self._timeout if timeout is None else timeout
@@ -372,7 +372,7 @@ class Instances:
     def stop(
         self, instance: InstanceReference, *, force: bool = False, shutdown_seconds: int | None = None
     ) -> Accepted:
-        """Ask the guest to shut down, and cut its power after its timeout or `shutdown_seconds`; `force`: at once."""
+        """Ask the guest to shut down. That fails after its timeout or `shutdown_seconds`. `force` cuts its power."""
         body = without_none(force=force or None, shutdown_seconds=shutdown_seconds)
         return self._act(instance, "stop", body or None)
 

@@ -104,7 +104,7 @@ class Keyboard(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Grace:
-    """The time that a guest gets to shut down. If `before_cut` raises, the guest keeps its power."""
+    """The time that a guest gets to shut down. `before_cut` decides: if it raises, the guest keeps its power."""
 
     seconds: float = SHUTDOWN_SECONDS_DEFAULT
     before_cut: Callable[[CutCause], None] = lambda _cause: None

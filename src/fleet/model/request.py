@@ -160,7 +160,7 @@ PolicySwitch = Annotated[
     PolicyUse, Field(strict=False, description="`off`: no snapshot policy covers it; its own schedule still does")
 ]
 ShutdownSeconds = Annotated[
-    int, Field(ge=1, le=SHUTDOWN_SECONDS_MAX, description="A stop or reboot cuts the power after this time")
+    int, Field(ge=1, le=SHUTDOWN_SECONDS_MAX, description="A stop or reboot fails if the guest needs longer")
 ]
 UserData = Annotated[str, AfterValidator(parse_user_data)]
 Metadata = Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)]

@@ -1,4 +1,4 @@
-"""How long a guest may take to shut down, and why a graceful stop or reboot can end with a power cut."""
+"""How long a guest may take to shut down, and the words for a guest that has not done so."""
 
 from enum import StrEnum
 from typing import Final
@@ -8,8 +8,16 @@ SHUTDOWN_SECONDS_MAX: Final = 3600
 
 
 class CutCause(StrEnum):
-    TIMEOUT = "timeout"
+    TIMEOUT = "timeout"  # only a recovery cuts the power for this
     CRASHED = "crashed"  # its kernel has panicked, so waiting would not help
+
+
+def timeout_error(verb: str, full_name: str, shutdown_seconds: int) -> str:
+    """`verb` is the command: stop or reboot."""
+    return (
+        f"the guest did not shut down within its shutdown timeout of {shutdown_seconds} s, and still runs; "
+        f"give it more time, or cut its power with `fleet instance {verb} {full_name} --force`"
+    )
 
 
 def cut_warning(cause: CutCause, shutdown_seconds: int) -> str:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.faults import matrix
 from tests.faults.cluster import Cluster
-from tests.faults.scenarios import AutoEvacuate, AutoReturn, FinishMigration, Idle, Scenario
+from tests.faults.scenarios import AutoEvacuate, AutoReturn, FinishMigration, Idle, IgnoredStop, Scenario
 from tests.hypervisor.conftest import host_packages  # noqa: F401  # pytest finds fixtures by name
 
 pytestmark = pytest.mark.system
@@ -21,9 +21,10 @@ SEED = 1
 def sample(driver: str) -> list[matrix.Case]:
     """On libvirt, kill each victim once, each in another scenario. Simulated nodes run the remaining scenarios."""
     # Left to the soak: a busy machine can miss the short copy, and three scenarios wait for the daemons' slow polls.
-    # A finish adds only one write to a migration.
+    # A finish adds only one write to a migration, and an ignored stop is only one write.
     cases = [one for one in matrix.cases(driver) if one.step.point != matrix.COPYING]
-    cases = [one for one in cases if one.step.scenario not in {Idle, AutoEvacuate, AutoReturn, FinishMigration}]
+    left_out = {Idle, AutoEvacuate, AutoReturn, FinishMigration, IgnoredStop}
+    cases = [one for one in cases if one.step.scenario not in left_out]
     random.Random(SEED).shuffle(cases)
     # A daemon that dies during another one's step loses nothing.
     cases = [one for one in cases if one.victim not in {"api", "worker", "reconciler"} - {one.step.held}]

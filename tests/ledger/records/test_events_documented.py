@@ -389,6 +389,9 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
     carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
+    finish_operations(db, worker, made.uuid)
+    (domain,) = (domain for domain in hypervisor.domains() if domain.uuid == made.uuid)
+    hypervisor.put(replace(domain, state=DomainState.CRASHED))
     change_power(ctx, made.uuid, None, OperationKind.REBOOT)
     finish_operations(db, worker, made.uuid)
     awake = created(ctx)

@@ -5,16 +5,20 @@ from unittest.mock import patch
 
 import pytest
 
+from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
+from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import Conflict
+from fleet.model.lifecycle import OperationKind
 from fleet.model.nodes.node import Scheduling
 from fleet.model.tasks.task import TaskKind
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.inventory import nodes
 from fleet.services.monitoring import node_metrics
 from fleet.services.operations.deletion.delete import delete_instance
+from fleet.services.operations.power.power import change_power
 from fleet.services.tasks import drain, maintenance, maintenance_restart, maintenance_wave, steps
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs.domains import ADMIN
@@ -114,14 +118,52 @@ def test_its_shutdown_timeout_overrides_that_of_the_guest(site: Outage) -> None:
     assert (stop.kind, stop.shutdown_seconds) == ("stop", 600)
 
 
-def test_it_names_the_guest_whose_power_was_cut(site: Outage) -> None:
-    slow = site.instance(running(site, "n1", shutdown_seconds=1))
-    running(site, "n1")
+@pytest.fixture
+def slow(site: Outage) -> str:
+    """A guest on n1 that has not obeyed the maintenance's stop."""
+    uuid = running(site, "n1", shutdown_seconds=1)
     site.set_faults("n1", {"delays": {"shutdown": 1.01}})
     start_n1(site, stop_unmovable=True)
     advance(site)
+    return uuid
+
+
+def test_it_waits_for_a_guest_that_does_not_shut_down(site: Outage, slow: str) -> None:
+    advance(site, 2)
+    guest = site.instance(slow)
+    stops = [operation for operation in operations.listing(site.db, 10, instance=slow) if operation.kind == "stop"]
+    assert (n1(site).state, guest.state, [stop.state for stop in stops]) == ("draining", "running", ["failed"])
+    assert f"`fleet instance stop {guest.name} --force`" in n1(site).why
+
+    maintenance.skip(site.context, "n1")
+    advance(site, 2)
+    assert (*states_of_n1(site), domain_of(site, slow).state) == ("skipped", "enabled", "running")
+
+
+@pytest.mark.parametrize(("ended_by", "afterwards"), [("admin", "running"), ("guest", "running"), ("owner", "stopped")])
+def test_it_goes_on_once_that_guest_is_off(site: Outage, slow: str, ended_by: str, afterwards: str) -> None:
+    if ended_by == "guest":
+        site.driver("n1").put(replace(domain_of(site, slow), state=DomainState.SHUT_OFF, stopped_by=StopCause.GUEST))
+        GuestWatcher(site.as_node("n1"), "n1", site.driver("n1")).poll()
+    else:
+        scope = site.instance(slow).namespace if ended_by == "owner" else None
+        change_power(site.context, slow, scope, OperationKind.STOP, force=True)
+    advance(site, 2)
+    assert (n1(site).state, site.instance(slow).state) == ("ready", "stopped")
+
+    bring_back(site)
+    assert (n1(site).state, site.instance(slow).state) == ("finished", afterwards)
+
+
+def test_it_names_the_panicked_guest_whose_power_was_cut(site: Outage) -> None:
+    panicked = site.instance(running(site, "n1"))
+    site.driver("n1").put(replace(domain_of(site, panicked.uuid), state=DomainState.CRASHED))
+    running(site, "n1")
+    site.set_faults("n1", {"delays": {"shutdown": 0.01}})
+    start_n1(site, stop_unmovable=True)
+    advance(site)
     (warning,) = maintenance.latest(site.context).warnings
-    assert f"{slow.name} on n1: the guest did not shut down within its shutdown timeout of 1 s" in warning
+    assert f"{panicked.name} on n1: the guest had crashed, so its power was cut" in warning
 
 
 def test_deadline_of_its_drain_grows_once_by_a_shutdown(site: Outage) -> None:

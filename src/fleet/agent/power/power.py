@@ -11,7 +11,7 @@ from fleet.agent.engine.attempt import OperationAttempt
 from fleet.agent.power import end_rescue, sleep
 from fleet.hypervisor.contract import Grace
 from fleet.model.domains.domain import DomainState
-from fleet.model.domains.driver_errors import Fault, HypervisorError
+from fleet.model.domains.driver_errors import Fault, HypervisorError, still_running
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
 from fleet.model.operations.operation_params import PowerParams
@@ -19,7 +19,7 @@ from fleet.model.operations.progress import ProgressReport
 from fleet.model.shutdown import CutCause
 from fleet.services.operations.boot.hardware import BootSpec
 from fleet.services.operations.engine import disk_waits
-from fleet.services.operations.power import power
+from fleet.services.operations.power import power, shutdown
 from fleet.services.operations.power.power import PowerJob
 from fleet.telemetry import get_logger
 
@@ -51,9 +51,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if leased.kind is not OperationKind.START and not leased.forced:
         attempt.worker.free_slot()  # the guest may take up to an hour
         if job.paused:  # only a running guest can save its data
-            with suppress(HypervisorError):  # a stop then ends it after its timeout, and a reboot is refused
+            with suppress(HypervisorError):  # a stop then fails after its timeout, and a reboot is refused
                 attempt.driver.resume(uuid)
-    grace = Grace(leased.shutdown_seconds, partial(_announce_cut, attempt))
+    grace = Grace(leased.shutdown_seconds, partial(_require_consent, attempt))
     cancelled = partial(_is_cancelled, attempt)
     try:
         if leased.kind is OperationKind.START:
@@ -68,6 +68,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         else:
             attempt.driver.reboot(uuid, cancelled, grace)
     except HypervisorError as error:
+        if error.fault is Fault.STILL_RUNNING:
+            attempt.fault("worker_after_shutdown_timeout")
+            return attempt.call(shutdown.timed_out)
         # A pool counts a killed QEMU as a client for a while.
         is_after_kill = leased.kind is OperationKind.REBOOT and leased.forced and error.transient
         may_wait = error.fault is Fault.DISK_LOCKED and (leased.kind is OperationKind.START or is_after_kill)
@@ -114,12 +117,13 @@ def _is_cancelled(attempt: OperationAttempt) -> bool:
     """A guest may take longer to shut down than the worker's watchdog allows an operation without progress."""
     attempt.worker.progressed(attempt.leased.uuid)
     if not attempt.leased.forced:
-        attempt.require_unstalled()  # the guest cannot save its data, so its timeout must not cut the power
+        attempt.require_unstalled()  # the guest cannot save its data, so its time must not run out
     return attempt.cancelled()
 
 
-def _announce_cut(attempt: OperationAttempt, cause: CutCause) -> None:
-    attempt.call(power.cutting, cause, attempt.lease_seconds)
+def _require_consent(attempt: OperationAttempt, cause: CutCause) -> None:
+    if not attempt.call(shutdown.may_cut, cause, attempt.lease_seconds):
+        raise still_running()
     _log.warning("guest.power_cut", instance_id=attempt.instance_uuid, cause=str(cause))
 
 

@@ -307,7 +307,7 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBod
 
 @router.post("/{uuid}/stop", operation_id="instance_stop", **OPERATION)
 def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody = GRACEFUL) -> Response:
-    """Ask the guest to shut down, and cut its power after its timeout. It keeps its capacity. The body is optional."""
+    """Ask the guest to shut down; after its timeout, the stop fails. It keeps its capacity. The body is optional."""
     stopping = change_power(
         ctx,
         uuid,

@@ -90,7 +90,7 @@ class MaintenanceAnswer(ResponseModel):
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
     warnings: list[str] = Field(
-        description="names each guest whose stop had to cut the power; `proceed` adds its effect"
+        description="names each panicked guest whose stop cut the power; `proceed` adds its effect"
     )
     idle_seconds: int = Field(description="since its last progress, less the settle time")
 

@@ -51,7 +51,7 @@ class OperationAnswer(ResponseModel):
     throttle_percent: int = Field(description="By how much a migration slows the guest's vCPUs now")
     max_pause_seconds: int | None = Field(description="Set once a migration has been told to finish")
     shutdown_seconds: int = Field(description="How long a graceful stop or reboot waits for the guest; otherwise 0")
-    power_cut: bool = Field(description="A graceful stop or reboot had to cut the power")
+    power_cut: bool = Field(description="A panicked guest, or one that a recovery stopped, lost its power")
     warnings: list[str] = Field(description="About its result, for people")
 
 

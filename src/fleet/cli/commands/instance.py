@@ -34,6 +34,7 @@ from fleet.cli.instances.virtual_hardware import lacks_seed
 from fleet.cli.monitoring.event_text import EventOptions, show_events
 from fleet.cli.networks.network_option import merged
 from fleet.cli.nodes import node_scope
+from fleet.cli.operations.goals import Goal, require_new_size, require_node, require_state
 from fleet.cli.operations.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.cli.outcome import REFUSED, CliRefusal, Misused
 from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
@@ -159,6 +160,7 @@ def _create_one(cli: CliContext, body: dict[str, Any], waiting: CreateWaitOption
         created = follow_pending(cli, created, seconds if waiting.wait else None)
     instance = wait_for(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
     if waiting.wait:
+        require_state(instance, Goal.CREATED)
         warn_if_moved_to_simulated(cli, instance, first_node)
     if waiting.wait_for_address:
         reached = await_address(cli, instance, waiting)
@@ -260,6 +262,7 @@ def delete(
         instances or tagged,
         waiting,
         "?delete_disks=true" if delete_disks else "",
+        goal=Goal.DELETED,
         method="DELETE",
         confirm=partial(confirm_deletes, cli, with_adopted_disks=delete_disks) if asks else None,
     )
@@ -296,7 +299,8 @@ def start(
 ) -> None:
     """Start stopped instances, restore sleeping ones, and resume paused ones."""
     tagged = tags.select(cli, has_names=bool(instances))
-    _change(cli, instances or tagged, waiting, "/start", without_none(boot=boot, new_tpm=new_tpm or None) or None)
+    body = without_none(boot=boot, new_tpm=new_tpm or None)
+    _change(cli, instances or tagged, waiting, "/start", body or None, goal=Goal.RUNNING)
 
 
 @app.command()
@@ -309,10 +313,10 @@ def stop(
     force: Annotated[bool, Option("--force", help="Power off immediately")] = False,
     shutdown_timeout: Annotated[int | None, duration_option("Overrides their shutdown timeout; at most 1h")] = None,
 ) -> None:
-    """Shut instances down, and cut the power after their shutdown timeout. They keep their capacity and disks."""
+    """Shut instances down. They keep their capacity and disks. One that misses its shutdown timeout runs on."""
     body = without_none(force=force or None, shutdown_seconds=shutdown_timeout)
     tagged = tags.select(cli, has_names=bool(instances))
-    _change(cli, instances or tagged, waiting, "/stop", body or None)
+    _change(cli, instances or tagged, waiting, "/stop", body or None, goal=Goal.STOPPED)
 
 
 @app.command()
@@ -320,10 +324,13 @@ def reboot(
     cli: CliContext,
     instances: Instances,
     waiting: WaitOptions,
-    hard: Annotated[bool, Option("--hard", help="Power off immediately, then start; unsaved data is lost")] = False,
+    hard: Annotated[
+        bool, Option("--hard", "--force", help="Power off immediately, then start; unsaved data is lost")
+    ] = False,
 ) -> None:
-    """Restart running instances. A guest that does not shut down within its shutdown timeout is reset."""
-    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None)
+    """Restart running instances. A guest that does not shut down within its shutdown timeout runs on."""
+    body = {"hard": True} if hard else None
+    _change(cli, instances, waiting, "/reboot", body, goal=Goal.RUNNING)
 
 
 @app.command()
@@ -342,7 +349,7 @@ def rescue(
     from fleet.cli.instances.request_file import read_ssh_keys
 
     keys = [key for source in ssh_key or () for key in read_ssh_keys(source)]
-    _change(cli, [instance], waiting.for_a_disk(), "/rescue", {"image": image, "ssh_keys": keys})
+    _change(cli, [instance], waiting.for_a_disk(), "/rescue", {"image": image, "ssh_keys": keys}, goal=Goal.RUNNING)
 
 
 @app.command()
@@ -502,6 +509,7 @@ def resize(
         if options.reboot and found["pending_resize"]:
             rebooting = cli.api.request("POST", f"/instances/{found['uuid']}/reboot")
             found = wait_for(cli, instance, rebooting, waiting)
+            require_new_size(found)
             answer |= without_none(power_cut=rebooting.get("power_cut"))
             answer["rebooted"] = True
         answer |= {name: found[name] for name in ("state", "node", "pending_resize")}
@@ -531,6 +539,7 @@ def fork(
     _warn(cli, created)
     if waiting.wait:
         copy = wait_for(cli, instance, created, waiting.for_a_disk())
+        require_state(copy, Goal.CREATED)
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     print_login(cli, copy, is_booting=True)
 
@@ -581,6 +590,7 @@ def _change(
     action: str,
     body: Any = None,
     *,
+    goal: Goal | None = None,
     method: str = "POST",
     confirm: Callable[[list[dict[str, Any]]], None] | None = None,
 ) -> None:
@@ -614,12 +624,16 @@ def _change(
         try:
             waits_for_copy = method == "DELETE" and response.get("state") != InstanceState.DELETING
             instance = wait_for(cli, name, response, waiting.for_a_disk() if waits_for_copy else waiting)
+            if goal is not None:
+                require_state(instance, goal)
+            if action == "/migrate" and "node" in body:
+                require_node(instance, body["node"])
             was_off = response.get("state") not in {InstanceState.RUNNING, PAUSED, SLEEPING}
             is_booting = action == "/reboot" or (action == "/start" and was_off)
             response["state"] = instance["state"]
             if action == "/migrate":
                 response["node"] = instance["node"]
-        except REFUSALS as error:
+        except (CliRefusal, *REFUSALS) as error:
             errors[name] = error
     if len(names) == 1 and not tagged:  # a script cannot know how many its tags select
         if errors:

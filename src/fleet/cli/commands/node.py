@@ -23,6 +23,7 @@ from fleet.cli.nodes import node_scope
 from fleet.cli.nodes.hardware_text import print_hardware
 from fleet.cli.nodes.node_text import BLOCK_STATES, describe_node_state, lacks_worker, node_summary
 from fleet.cli.nodes.pool_text import print_pools
+from fleet.cli.operations.goals import require_complete
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
 from fleet.cli.parsing.durations import duration_option
@@ -426,6 +427,8 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
+    if wait:
+        require_complete(cli, task)
     stays_lost = any(move.get("action") == "lost" or move["state"] in {"waiting", "failed"} for move in task["moves"])
     if options.exit_code and stays_lost:
         raise Exit(REFUSED)

@@ -5,6 +5,7 @@ from typing import Annotated
 from typer import Exit, Option
 
 from fleet.cli.commands.task import Wait, report
+from fleet.cli.operations.goals import require_complete
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
 from fleet.cli.parsing.durations import duration_option
@@ -70,5 +71,7 @@ def rebalance(
         cli.output.text(f"instances that must stay: {left_out}")
     if task["moves"] and not apply:
         cli.output.text("add --apply to carry out the plan")
+    if wait:
+        require_complete(cli, task)
     if exit_code and (task.get("unrelieved") or task.get("broken_after")):
         raise Exit(REFUSED)

@@ -8,6 +8,7 @@ from typer import Exit, Option
 from fleet.cli.commands.placement import is_refused, print_explanation
 from fleet.cli.completion import completion
 from fleet.cli.instances.names import find_snapshot
+from fleet.cli.operations.goals import Goal, require_state
 from fleet.cli.operations.waiting import WaitOptions, wait_for
 from fleet.cli.outcome import REFUSED
 from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
@@ -43,6 +44,7 @@ def recreate(
     _warn(created, "not restored")
     if waiting.wait:
         instance = wait_for(cli, created["name"], created, waiting.for_a_disk())
+        require_state(instance, Goal.CREATED)
         created |= {"node": instance["node"], "state": instance["state"]}
     if not cli.output.is_json:
         del created["not_restored"]

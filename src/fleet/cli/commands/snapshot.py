@@ -152,6 +152,8 @@ def verify(
     if snapshot is None:
         listed = cli.api.snapshots.list(instance=instance, namespace=namespace)
         uuids = [found.uuid for found in listed if found.state == "ready"]
+        if instance is not None and not uuids:
+            raise CliRefusal({"code": "not_found", "detail": f"instance {instance} has no snapshot to verify"})
     else:
         uuids = [find_snapshot(cli, snapshot, namespace)["uuid"]]
     snapshot_verification.run(cli, uuids, wait=wait)

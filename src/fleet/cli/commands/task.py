@@ -8,6 +8,7 @@ from typer import Argument, Exit, Option
 
 from fleet.cli.completion.completion import node_option
 from fleet.cli.instances.name_notes import note_unknown_node
+from fleet.cli.operations.goals import require_complete
 from fleet.cli.operations.progress import StatusLine
 from fleet.cli.outcome import REFUSED
 from fleet.cli.parsing.flags import CommandGroup
@@ -20,7 +21,7 @@ from fleet.model.base.timestamps import format_duration
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")
 Id = Annotated[str, Argument(help="The task's id")]
-Wait = Annotated[bool, Option("--wait", help="Follow the task to its end; exit 1 unless it succeeds")]
+Wait = Annotated[bool, Option("--wait", help="Follow the task to its end; exit 1 unless it has reached its goal")]
 HIDDEN_COLUMNS: Final = frozenset(
     {"instance", "operation_id", "data_lost", "disks", "repairs", "snapshot", "snapshot_age_seconds"}
 )
@@ -46,7 +47,9 @@ def list_tasks(
 @app.command()
 def show(cli: CliContext, task: Id, wait: Wait = False) -> None:
     """Show a task with its moves."""
-    report(cli, cli.api.get(f"/tasks/{uuid_segment(task, 'task')}"), wait=wait)
+    shown = report(cli, cli.api.get(f"/tasks/{uuid_segment(task, 'task')}"), wait=wait)
+    if wait:
+        require_complete(cli, shown)
 
 
 @app.command()
@@ -56,7 +59,7 @@ def cancel(cli: CliContext, task: Id) -> None:
 
 
 def report(cli: CliContext, task: Mapping[str, Any], *, wait: bool) -> Mapping[str, Any]:
-    """Print a task or a preview. With `wait`, print its final state, and exit unless it succeeded."""
+    """Print a task or a preview. With `wait`, print its final state, and exit unless it is done."""
     task = follow(cli, task) if wait else task
     print_task(cli.output, task)
     if wait and task["state"] in {"failed", "cancelled"}:

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from fleet.cli.guest_import.adopted import AdoptedGuest
 from fleet.cli.guest_import.plan import ImportPlan
+from fleet.cli.operations.goals import Goal, require_state
 from fleet.cli.operations.waiting import WaitOptions, wait_for
 from fleet.cli.printing.output import warn
 from fleet.cli.session import CliContext
@@ -70,6 +71,7 @@ class Arrival:
         accepted = {"uuid": uuid, "operation_id": operation_id or create_operation(self._cli.api, uuid)}
         waiting = WaitOptions(wait=True).for_a_disk()
         instance: dict[str, Any] = wait_for(self._cli, self._name, accepted, waiting, is_undone=True)
+        require_state(instance, Goal.CREATED)  # the record of a failed create may have expired
         return instance
 
     @contextmanager

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final
 from typer import Exit, Option
 
 from fleet.cli.instances.instance_text import warn_if_moved_to_simulated
+from fleet.cli.operations.goals import Goal, require_state
 from fleet.cli.operations.progress import StatusLine
 from fleet.cli.operations.waiting import WAIT_SECONDS, WaitOptions
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
@@ -112,4 +113,8 @@ def _await_members(
             instance = cli.api.get(f"/instances/{member['uuid']}")
             warn_if_moved_to_simulated(cli, instance, member["node"])
             member.update(node=instance["node"], state=instance["state"])
+            try:
+                require_state(instance, Goal.CREATED)
+            except CliRefusal as refusal:
+                failures.setdefault(name, refusal)
     return failures

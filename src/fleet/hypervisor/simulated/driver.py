@@ -225,8 +225,14 @@ class SimulatedHypervisor(Hypervisor):
             progress(ProgressReport(activity, poll * 100 // polls, (polls - poll,)))
             raise_if_cancelled(cancelled)
 
-    def _await_shutdown(self, cancelled: Cancelled, grace: Grace) -> None:
+    def _await_shutdown(self, uuid: str, cancelled: Cancelled, grace: Grace) -> None:
         needed_seconds = self.plan.delays.get("shutdown", 0.0)
+        domain = read_state(self.path).domains.get(uuid) if needed_seconds else None
+        if domain is None or not domain.state.holds_capacity:
+            return
+        if domain.state is DomainState.CRASHED:
+            grace.before_cut(CutCause.CRASHED)
+            return
         for _ in range(round(min(needed_seconds, grace.seconds) / MIGRATION_POLL_SECONDS)):
             raise_if_cancelled(cancelled)
             self.sleep(MIGRATION_POLL_SECONDS)
@@ -313,7 +319,7 @@ class SimulatedHypervisor(Hypervisor):
         self, uuid: str, *, force: bool = False, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE
     ) -> None:
         if not force:
-            self._await_shutdown(cancelled, grace)
+            self._await_shutdown(uuid, cancelled, grace)
         with self._call("stop") as state:
             if uuid in state.domains:
                 state.domains[uuid] = replace(
@@ -325,7 +331,9 @@ class SimulatedHypervisor(Hypervisor):
         domain = read_state(self.path).domains.get(uuid)
         if domain is None or not domain.state.holds_capacity:
             raise refused(f"domain {uuid} does not run")
-        self._await_shutdown(cancelled, grace)
+        self._await_shutdown(uuid, cancelled, grace)
+        if domain.state is DomainState.CRASHED:
+            self.start(uuid)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         with self._call("resize") as state:

@@ -20,6 +20,7 @@ class Fault(StrEnum):
     HARDWARE_CHANGED = "hardware_changed"  # the host lacks the guest's cores or pages; others may do
     DEVICE_MISSING = "device_missing"  # its address is empty, or holds another kind of device
     UNFINISHED = "unfinished"  # `install_disk` can no longer be taken back, and is not complete yet
+    STILL_RUNNING = "still_running"  # the guest has not shut down in its time, and keeps its power
     CANCELLED = "cancelled"
 
 
@@ -46,6 +47,10 @@ class StorageOffline(Exception):
 
 def refused(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail)
+
+
+def still_running() -> HypervisorError:
+    return HypervisorError(Fault.STILL_RUNNING, "the guest did not shut down in its time", by_request=True)
 
 
 def unfit_request(detail: str) -> HypervisorError:

@@ -112,6 +112,12 @@ class StoredOperation:
         return SHUTDOWN_SECONDS_DEFAULT if seconds is None else seconds
 
     @property
+    def is_recovery_stop(self) -> bool:
+        """Whether it is a graceful stop that neither a user nor a maintenance has asked for."""
+        is_graceful_stop = self.kind is OperationKind.STOP and not self.forced
+        return is_graceful_stop and PowerParams.of(self.params).shutdown_seconds is None
+
+    @property
     def power_cut(self) -> bool:
         return PowerParams.of(self.params).power_cut is not None
 
@@ -191,6 +197,11 @@ class OperationView(StoredOperation):
     finished_at: int | None
     progress: str
     waits_for: str | None = None  # the `DiskWait` with which its last attempt ended, or in which it was withdrawn
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether it is a stop or reboot that has failed because its guest did not shut down."""
+        return self.state is OperationState.FAILED and PowerParams.of(self.params).timed_out
 
     @property
     def waits_for_pool(self) -> bool:

@@ -24,8 +24,9 @@ class CreateParams(StoredForm):
 class PowerParams(StoredForm):
     """Of a start, a stop or a reboot."""
 
-    shutdown_seconds: int | None = None  # of a graceful stop or reboot
+    shutdown_seconds: int | None = None  # of a graceful stop or reboot, unless a recovery has queued it
     power_cut: str | None = None  # the `CutCause`, once its worker has given up on the guest
+    timed_out: bool = False  # it has failed because the guest did not shut down
     restart: int = 0  # of the start after a crash: its number among the restarts in a row
     stale_memory: bool = False  # it must discard the guest's memory; see `STALE_MEMORY`
     from_disc: bool = False  # of a start: this one boot tries the CD-ROM in drive 1 first

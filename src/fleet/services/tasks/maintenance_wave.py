@@ -21,7 +21,7 @@ from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
 from fleet.services.operations.node.node_queries import domains_if_answering
-from fleet.services.operations.power import end_rescue
+from fleet.services.operations.power import end_rescue, shutdown
 from fleet.services.operations.power.power import queue_power_change
 from fleet.services.tasks import maintenance_restart, steps
 from fleet.services.tasks.guest_health import GuestHealth
@@ -130,7 +130,8 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     for resident in rescued:
         end_rescue.request(ctx, resident.uuid, "its node is in a maintenance", by=BY)
     if any(resident.state == InstanceState.RUNNING for resident in rescued):
-        return f"it waits for the rescue of {steps.listed([resident.name for resident in rescued])} to end"
+        awaited = f"it waits for the rescue of {steps.listed([resident.name for resident in rescued])} to end"
+        return f"{awaited}; `fleet instance stop NAME --force` ends one that does not shut down"
     domains = domains_if_answering(ctx, node.node_id)
     if domains is None:
         return SILENT
@@ -145,7 +146,6 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     if not running:
         active = ctx.database.unit(lambda conn: maintenance_nodes.make_ready(conn, member))
         return f"it waits for the operations of {steps.listed(active)}" if active else None
-    names = sorted(instances.names_by_uuid(ctx.database, running.keys()).values())
     options = Options.of(steps.get(ctx, member.task_id).details)
     if not options.stop_unmovable:  # they were off when the wave began
         guests = instances.listing(ctx.database, None, len(running), uuids=list(running))
@@ -154,9 +154,33 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
         return None
     if _postpone_for_siblings(ctx, member, running.keys() - held.keys(), siblings):
         return None
-    for uuid in running:
-        _stop(ctx, member, uuid, options.shutdown_seconds)
+    return _stop_guests(ctx, member, list(running), options.shutdown_seconds)
+
+
+def _stop_guests(ctx: Context, member: Member, uuids: Sequence[str], shutdown_seconds: int | None) -> str:
+    """Return what the node waits for."""
+    unwilling = [uuid for uuid in uuids if _has_ignored_stop(ctx, member, uuid)]
+    for uuid in uuids:
+        if uuid not in unwilling:
+            _stop(ctx, member, uuid, shutdown_seconds)
+    if unwilling:
+        return _why_unwilling(instances.listing(ctx.database, None, len(unwilling), uuids=unwilling))
+    names = sorted(instances.names_by_uuid(ctx.database, uuids).values())
     return f"it waits for {steps.listed(names)} to stop"
+
+
+def _has_ignored_stop(ctx: Context, member: Member, uuid: str) -> bool:
+    """Such a stop is not repeated: the guest may be shutting down still, and otherwise needs a person's decision."""
+    if not maintenance_guests.has(ctx.database, uuid):
+        return False
+    stop = shutdown.unanswered(ctx.database, uuid, OperationKind.STOP)
+    return stop is not None and (stop.finished_at or 0) >= member.state_at_us
+
+
+def _why_unwilling(guests: Sequence[InstanceView]) -> str:
+    names = sorted(qualified(guest.namespace, guest.name) for guest in guests)
+    remedy = f"wait, cut the power with `fleet instance stop {names[0] if len(names) == 1 else 'NAME'} --force`"
+    return f"{steps.listed(names)} did not shut down in time; {remedy}, or skip the node"
 
 
 def _postpone_for_siblings(ctx: Context, member: Member, uuids: Iterable[str], siblings: Siblings) -> bool:
@@ -166,6 +190,7 @@ def _postpone_for_siblings(ctx: Context, member: Member, uuids: Iterable[str], s
         for guest in filter(None, map(GuestHealth(ctx).read, uuids))
         if guest.instance.state is InstanceState.RUNNING
         and not any(stop.attempts for stop in guest.unfinished(OperationKind.STOP))
+        and not _has_ignored_stop(ctx, member, guest.instance.uuid)
     ]
     if not guests:
         return False

@@ -6,6 +6,6 @@ export const shutdownField = (options) => ({
   name: "shutdown_seconds",
   label: "Shutdown timeout",
   type: TIME,
-  hint: "After this time, the power is cut. At most 1h.",
+  hint: "After this time, a stop or reboot fails, and the guest runs on. At most 1h.",
   ...options,
 });

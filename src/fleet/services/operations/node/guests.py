@@ -35,7 +35,7 @@ from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.operations.engine.definition import record_of
 from fleet.services.operations.engine.guest_facts import facts_of
 from fleet.services.operations.engine.submit import submit
-from fleet.services.operations.power import end_rescue, restart, sleep
+from fleet.services.operations.power import end_rescue, restart, shutdown, sleep
 from fleet.services.operations.snapshots import snapshot_schedule
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
@@ -166,6 +166,8 @@ def report_state(
         error = message if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
         event = Event("instance", uuid, message, where, "error" if error else "info")
+        if cause == StopCause.GUEST:
+            start = shutdown.start_after_late_reboot(scope.ctx, instance)
     queue = operations.unfinished(scope.db, uuid)
     if _may_change_state(queue):
         return

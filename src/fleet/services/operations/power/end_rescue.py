@@ -26,7 +26,8 @@ from fleet.ledger.records.operations import CancelRequest, NewOperation
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import WorkResult
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, timeout_error
+from fleet.names import qualified
 from fleet.services.base.calls import Id, NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.operations.acceptance import refusal_of
@@ -109,6 +110,7 @@ def report_ended(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> Non
 class EndJob:
     pool: str  # of the root disk
     shutdown_seconds: int
+    may_cut: bool  # False: somebody may be repairing the disks, and only a drain or a maintenance waits
 
 
 @operation_call("end_rescue.begin", OperationKind.END_RESCUE)
@@ -121,8 +123,19 @@ def begin(operation: HeldOperation) -> EndJob | WorkResult:
     instance = operation.instance()
     if instance is None or instance.rescue is None or instance.node_id != operation.leased.node_id:
         return operation.settle(Plan())  # a stop before it has done the work
-    # A longer timeout is meant for the guest's own services, and would outlast the deadline of a drain.
-    return EndJob(instance.pool, min(instance.shutdown_seconds, SHUTDOWN_SECONDS_DEFAULT))
+    return EndJob(instance.pool, _shutdown_seconds(instance), may_cut=instance.panicked or not instance.is_in_rescue)
+
+
+def _shutdown_seconds(instance: InstanceView) -> int:
+    """A longer timeout is meant for the guest's own services, and would outlast the deadline of a drain."""
+    return min(instance.shutdown_seconds, SHUTDOWN_SECONDS_DEFAULT)
+
+
+@operation_call("end_rescue.timed_out", OperationKind.END_RESCUE)
+def timed_out(operation: HeldOperation) -> WorkResult:
+    instance = operation.charged_instance()
+    error = timeout_error("stop", qualified(instance.namespace, instance.name), _shutdown_seconds(instance))
+    return operation.end(*operation.ending(error))
 
 
 @operation_call("end_rescue.done", OperationKind.END_RESCUE)

@@ -6,18 +6,16 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import former_addresses
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation, NewParams
+from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.domains.guest_info import GuestInfo
-from fleet.model.errors import Conflict, OperationLeaseLost
+from fleet.model.errors import Conflict
 from fleet.model.instances.sizes import GuestSizes
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState, RestartPolicy
 from fleet.model.nodes.node import NodeState
@@ -28,7 +26,6 @@ from fleet.model.operations.operation import (
 )
 from fleet.model.operations.operation_params import PowerParams
 from fleet.model.power import power_events
-from fleet.model.shutdown import CutCause
 from fleet.model.storage.disk_change import DISK_KINDS
 from fleet.model.tasks.maintenance import NODE_IN_MAINTENANCE
 from fleet.names import qualified
@@ -44,14 +41,13 @@ from fleet.services.operations.engine.held_operation import (
     CANCELLED,
     GONE,
     HeldOperation,
-    LeaseSeconds,
     Text,
     end_as_read,
     operation_call,
 )
 from fleet.services.operations.engine.submit import CONTENDED, TRIES_MAX, AcceptedRequest, own_instance, submit
 from fleet.services.operations.obstacles import Situation, When
-from fleet.services.operations.power import end_rescue
+from fleet.services.operations.power import end_rescue, shutdown
 
 NODE_ERROR_SECONDS: Final = 60.0  # between two tries to restart a guest on a node in error
 RESULTS: Final = {
@@ -77,7 +73,11 @@ def change_power(
     new_tpm: bool = False,
     by: str = "",
 ) -> AcceptedRequest:
-    """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
+    """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped.
+
+    The exception is the admin's stop of a guest that has not obeyed the maintenance, which only finishes that work.
+    """
+    is_for_maintenance = kind is OperationKind.STOP and namespace is None and _holds_up_maintenance(ctx.database, uuid)
     accepted = queue_power_change(
         ctx,
         uuid,
@@ -89,11 +89,17 @@ def change_power(
         new_tpm=new_tpm,
         by=by,
     )
-    if kind is OperationKind.STOP:
+    if kind is OperationKind.STOP and not is_for_maintenance:
         maintenance_guests.forget(ctx.database, uuid)
         if accepted.operation_id is None:
             _acknowledge_stop(ctx, uuid, by)
     return accepted
+
+
+def _holds_up_maintenance(db: Database, uuid: str) -> bool:
+    if not maintenance_guests.has(db, uuid) or shutdown.unanswered(db, uuid, OperationKind.STOP) is None:
+        return False
+    return own_instance(db, uuid, None).state is InstanceState.RUNNING
 
 
 def _acknowledge_stop(ctx: Context, uuid: str, by: str) -> None:
@@ -175,7 +181,7 @@ def queue_power_change(
 def _replaced_stop(
     queue: Sequence[OperationView], last: OperationView | None, shutdown_seconds: int | None
 ) -> list[Ending]:
-    """End a graceful stop that has another timeout. Joining it could cut the power earlier than the user has asked."""
+    """End a graceful stop that has another timeout. Joining it could give up earlier than the user has asked."""
     if last is None or last.kind is not OperationKind.STOP or last.forced or last.cancel_requested_at is not None:
         return []
     if shutdown_seconds in {None, last.shutdown_seconds} or last.power_cut:
@@ -319,21 +325,6 @@ def _hold_back(operation: HeldOperation, instance: InstanceView, *, may_boot: bo
     if leased.discards_memory:  # its worker must discard that memory, and its boot spec then refuses the boot
         return None
     return operation.scope.call(failed, leased, objection.reason, still_asleep=instance.sleeping)
-
-
-@operation_call("power.cutting", OperationKind.STOP, OperationKind.REBOOT)
-def cutting(operation: HeldOperation, cause: CutCause, seconds: LeaseSeconds) -> None:
-    """Record a power cut before it happens. If the worker died after it, the next attempt would see a stopped guest."""
-    leased = operation.leased
-    operation.require_charge()
-    if not operations.heartbeat(operation.db, leased, seconds):
-        raise OperationLeaseLost
-    if leased.power_cut:
-        return
-    payload = {"kind": str(leased.kind), "cause": str(cause), "shutdown_seconds": leased.shutdown_seconds}
-    event = operation.event("guest did not shut down, so its power was cut", "warning", **payload)
-    marked = NewParams(leased.uuid, replace(PowerParams.of(leased.params), power_cut=cause).stored())
-    apply(operation.db, [Plan(changes=(marked,), events=(event,))])
 
 
 def _must_forced_stop_wait(operation: HeldOperation) -> bool:

@@ -391,9 +391,9 @@ class _Steps:
             return
         act: Callable[[Instance], Accepted]
         if wanted == "stopped":
-            act = self._instances.stop
+            act = partial(self._instances.stop, force=self._options["cut_power"])
         elif state == "running":
-            act = self._instances.reboot
+            act = partial(self._instances.reboot, hard=self._options["cut_power"])
         elif state == "stopped" and self._options["boot"]:
             act = partial(self._instances.start, boot=self._options["boot"])
         else:

@@ -120,8 +120,14 @@ options:
   shutdown_seconds:
     description:
       - The time that the guest gets to shut down, at most 3600. A new instance has 60.
-      - After it, a stop or a reboot cuts the power, and the task warns.
+      - After it, a stop or a reboot fails, and the guest runs on.
     type: int
+  cut_power:
+    description:
+      - Whether a stop or a reboot cuts the power without asking the guest, like C(fleet instance stop --force).
+      - The guest loses what it has not saved.
+    type: bool
+    default: false
   snapshot_every_seconds:
     description: How often to take a snapshot. V(0) ends the schedule.
     type: int
@@ -376,7 +382,7 @@ problem:
   type: dict
   sample: {code: out_of_capacity, status: 507}
 power_cut:
-  description: The guest did not shut down, so its power was cut.
+  description: The guest had panicked, so its power was cut.
   returned: when a stop or a reboot that the task waited for had to do that
   type: bool
 """
