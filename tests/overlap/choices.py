@@ -302,7 +302,7 @@ def nodes_to_evacuate(world: World) -> list[str]:
 
 def evacuation_options(world: World) -> Sequence[str]:
     if snapshots(world):
-        return ("", "rebuild", "restore", "restore", "restore", "restore+rebuild")
+        return ("", "rebuild", "restore", "restore", "restore+roll_back", "restore+rebuild")
     return ("", "rebuild", "restore", "restore+rebuild")
 
 

@@ -38,6 +38,7 @@ class Contents:
         self._counts: Counter[str] = Counter()  # of snapshots, by the name of their instance
         self._announced: dict[tuple[str, str], Move] = {}  # by dry runs; by the task's id and the instance's uuid
         self._without_peer: set[str] = set()  # the evacuations whose dry run had no other node on the storage
+        self._has_mixed_disks = False  # an evacuation restores data disks beside a root disk that has survived
         self._known_snapshots: dict[str, set[str]] = {}  # at the dry run, by the task's id
         self._replacing: set[str] = set()  # the restores that have replaced a disk
         self._origins: dict[str, set[str]] = defaultdict(set)  # the first entries of all its disks, by instance
@@ -88,10 +89,16 @@ class Contents:
         for move in evacuation.moves:
             action = move.details["action"]
             self._announced[evacuation.id, move.instance_uuid] = move
+            fates = [disk["fate"] for disk in move.details.get("disks", ())]
+            if "set_aside" in fates and not evacuation.details.get("roll_back"):
+                raise Violation("an evacuation rolls back a disk that has survived", f"{move.name}: {move.details}")
+            keeps_root = fates[:1] == ["kept"]
+            self._has_mixed_disks |= keeps_root and action == "restore"
+            keeps_all_saved = keeps_root and action == "rebuild"  # the snapshot may lack the lost disks
             if move.instance_uuid in chosen:
                 if move.details.get("snapshot") != chosen[move.instance_uuid]:
                     raise Violation("an evacuation ignores the chosen snapshot", f"{move.name}: {move.details}")
-            elif evacuation.details["restore"] and action in {"restore", "rebuild"}:
+            elif evacuation.details["restore"] and action in {"restore", "rebuild"} and not keeps_all_saved:
                 self._check_choice(move)
 
     def check(self) -> None:
@@ -125,7 +132,7 @@ class Contents:
 
     def _has_rejected_data_disk(self, snapshot: Taken, instance_uuid: str) -> bool:
         """After a restore of single disks, the root disk can descend from a snapshot and a data disk not."""
-        if not any(self.named_disks.values()):
+        if not any(self.named_disks.values()) and not self._has_mixed_disks:
             return False
         written = self._world.invariants.written
         present = [file.history for file in written.files if file.folder == instance_uuid]
@@ -142,7 +149,7 @@ class Contents:
             self._check_as_announced(operation, params)
         if operation["kind"] == "restore":
             is_right = self._has_restored_disks(operation)
-        elif method == "restore":
+        elif method == "restore" and not keeps_root:
             is_right = installed(history) == self.snapshots[params["snapshot"]].history
         elif method == "create" and uuid in self.asked_for:
             is_right = installed(history) == self.snapshots[self.asked_for[uuid]].history

@@ -144,7 +144,7 @@ def evacuate(trial, db, blocks, moment):
         what="the outage",
         poll_seconds=3,
     )
-    trial.fleet("node evacuate host-b --fenced --restore --wait")
+    trial.fleet("node evacuate host-b --fenced --restore --roll-back --wait")
     db.connect()
     web.connect()
 

@@ -42,6 +42,7 @@ class EvacuateOptions(TypedDict, total=False):
     fenced: bool
     rebuild: bool
     restore: bool
+    roll_back: bool  # a snapshot also replaces the disks that have survived
     snapshots: dict[str, str]  # the snapshot for each of these instances; both by name or uuid
     deadline_seconds: int
     dry_run: bool

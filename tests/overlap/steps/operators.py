@@ -95,7 +95,7 @@ def drain(world, name, ignore_pins=""):
 
 @step(5, choices.nodes_to_evacuate, choices.evacuation_options, is_optional=False)
 def evacuate(world, name, options=""):
-    _evacuate(world, name, rebuild="rebuild" in options, restore="restore" in options)
+    _evacuate(world, name, rebuild="rebuild" in options, restore="restore" in options, roll_back="roll_back" in options)
 
 
 @step(1.5, choices.snapshots_for_lost, is_optional=False)

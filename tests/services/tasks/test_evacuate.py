@@ -295,6 +295,22 @@ def test_migration_between_two_dead_nodes_ends_once_both_are_fenced(site: Outage
     assert_made_once(site, uuid)
 
 
+def test_guest_on_shared_disks_between_two_dead_nodes_needs_no_option(site: Outage) -> None:
+    site.publish(storage="nfs")
+    uuid = migrating(site, 1).uuid
+    site.kill("n2")
+    source = site.run(site.evacuate(), rounds=2)
+    assert ledger_state(site, uuid) == ("running", "n1", 2)
+
+    destination = site.step(site.evacuate("n2"))
+    source = site.run(source)
+
+    (move,) = source.moves
+    assert (source.state, move.details["action"]) == ("done", "restart")
+    assert ledger_state(site, uuid) == ("running", move.destination, 1)
+    assert site.run(destination).state == "done"
+
+
 def test_shared_disk_is_not_called_intact_if_the_guest_may_have_run_on_another(site: Outage) -> None:
     site.publish("n1", "n3", storage="nfs")
     migrating(site, 1)

@@ -11,6 +11,7 @@ from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.tasks.task import Move
 from fleet.services.audit import domain_audit
+from fleet.services.disk_snapshots import history
 from fleet.services.fencing import fence_findings
 from fleet.services.inventory import nodes
 from fleet.services.operations.deletion import clean
@@ -20,7 +21,7 @@ from fleet.services.operations.moves import displaced_disks
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.recovery import lost_node, removed_node, returned_instances
 from fleet.services.tasks import evacuate, steps
-from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED
+from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED, ROLL_BACK
 from tests.support.api.api_client import client_for
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import listed, stop, taken
@@ -83,7 +84,7 @@ def lose_destination(site: Outage) -> str:
         if point == "worker_after_hypervisor_evacuate":
             raise Died
 
-    task = site.step(site.evacuate(restore=True))
+    task = site.step(site.evacuate(restore=True, roll_back=True))
     (move,) = task.moves
     with pytest.raises(Died):
         site.carry_out(move.operation_id, fault=die)
@@ -122,7 +123,7 @@ def test_guest_waits_if_no_single_node_reaches_its_disks(site: Outage) -> None:
 def test_restore_keeps_a_reachable_disk_that_was_added_anew(site: Outage, files: PoolFiles) -> None:
     files.list_disks(SCRATCH)
     files.list_disks(DATA, LOGS, SCRATCH)
-    task = site.run(site.evacuate(restore=True))
+    task = site.run(site.evacuate(restore=True, roll_back=True))
 
     (move,) = client_for(site.context).get(f"/tasks/{task.id}").json()["moves"]
     assert [disk["fate"] for disk in move["disks"]] == ["set_aside", "kept", "restored", "kept", "added"]
@@ -138,9 +139,48 @@ def test_blank_disk_is_another_disk(site: Outage, files: PoolFiles) -> None:
         restore_instance(site.context, files.uuid, None, listed(site)[0].name)
 
 
-def test_restore_takes_all_disks_of_the_snapshot_and_deletes_none(site: Outage, files: PoolFiles) -> None:
-    assert "no other node has its disk logs; --restore" in foreseen(site).why
+@pytest.mark.parametrize("is_chosen", [False, True])
+def test_restore_replaces_only_the_lost_disks(site: Outage, files: PoolFiles, is_chosen: bool) -> None:
+    (snapshot,) = listed(site)
+    options = {"snapshots": {files.uuid: snapshot.uuid}} if is_chosen else {"restore": True}
+    (move,) = site.run(site.evacuate(**options)).moves
+    files.revive("n1")
+
+    assert actions(move) == ["kept", "kept", "restored", "kept"]
+    assert "All that it wrote to its disk logs since snapshot" in move.details["data_lost"]
+    assert f"It keeps its newer disks root, data; {ROLL_BACK}." in move.details["data_lost"]
+    assert by_disk(files) == {"root": "own", "data": "own", "logs": "snapshot", "scratch": "own"}
+    assert [disk for _place, disk, _suffix in files.aside] == ["logs"]
+    instance = site.instance(files.uuid)
+    assert (instance.state, instance.data_disks) == ("running", (DATA, LOGS, SCRATCH))
+    assert not site.driver(instance.node).guest(files.uuid).traits.own_disk
+    assert history.newest_ancestor(site.db, instance) == (listed(site)[0], True)
+    assert (operations.all_open(site.db, files.uuid), domain_audit.audit(site.context).differences) == ([], [])
+
+
+def test_lost_scratch_disk_sends_no_other_disk_back(site: Outage) -> None:
+    files = PoolFiles(site, n1=BOTH, n2=BOTH)
+    taken(site, files.create(DATA, replace(SCRATCH, pool="bulk")))
+
     (move,) = site.run(site.evacuate(restore=True)).moves
+
+    assert (move.details["action"], actions(move)) == ("rebuild", ["kept", "kept", "blank"])
+    assert by_disk(files) == {"root": "own", "data": "own", "scratch": "blank"}
+
+
+def test_roll_back_reaches_the_plan_and_needs_a_snapshot(site: Outage, files: PoolFiles) -> None:
+    site.kill("n1")
+    api = client_for(site.context)
+    body = {"dry_run": True, "roll_back": True}
+
+    assert "needs `restore` or `snapshots`" in api.post("/nodes/n1/evacuate", json=body).text
+    (move,) = api.post("/nodes/n1/evacuate", json=body | {"restore": True}).json()["moves"]
+    assert move["disks"][0]["fate"] == "set_aside"
+
+
+def test_roll_back_takes_all_disks_of_the_snapshot_and_deletes_none(site: Outage, files: PoolFiles) -> None:
+    assert "no other node has its disk logs; --restore" in foreseen(site).why
+    (move,) = site.run(site.evacuate(restore=True, roll_back=True)).moves
     files.revive("n1")
 
     assert actions(move) == ["set_aside", "set_aside", "restored", "kept", "added"]
@@ -165,11 +205,12 @@ def test_disk_that_was_announced_as_kept_is_never_replaced(site: Outage, files: 
     assert site.run(task).moves[0].why == NOT_ANNOUNCED
 
 
-def test_failed_restore_puts_the_disks_back(site: Outage, files: PoolFiles) -> None:
+@pytest.mark.parametrize("roll_back", [False, True])
+def test_failed_restore_leaves_the_disks_as_they_were(site: Outage, files: PoolFiles, roll_back: bool) -> None:
     before = dict(files.contents)
     for name in ("n2", "n3"):
         site.set_faults(name, {"failures": {"create": {"probability": 1.0, "fault": "refused", "transient": False}}})
-    assert site.run(site.evacuate(restore=True), rounds=20).state == "failed"
+    assert site.run(site.evacuate(restore=True, roll_back=roll_back), rounds=20).state == "failed"
     site.work()
     assert (files.contents, files.aside) == (before, {})
 

@@ -208,6 +208,10 @@ class EvacuateBody(StrictModel):
     restore: bool = Field(
         default=False, description="Give those the newest snapshot in their disk's history; this comes before `rebuild`"
     )
+    roll_back: bool = Field(
+        default=False,
+        description="A restored instance also gets the snapshot's version of the disks that have survived",
+    )
     snapshots: dict[Name, Name] = Field(
         default={},
         max_length=evacuation_snapshots.CHOICES_MAX,
@@ -406,5 +410,9 @@ def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateB
     """Restart the instances of a fenced node elsewhere. Each move has its `action` and says what is `data_lost`."""
     if not (body.fenced or body.dry_run):
         raise invalid("fenced", "must be true; power the node off first, or its guests could run twice")
-    task = evacuate.preview(ctx, name, rebuild=body.rebuild, restore=body.restore, snapshots=body.snapshots)
+    if body.roll_back and not (body.restore or body.snapshots):
+        raise invalid("roll_back", "needs `restore` or `snapshots`")
+    task = evacuate.preview(
+        ctx, name, rebuild=body.rebuild, restore=body.restore, roll_back=body.roll_back, snapshots=body.snapshots
+    )
     return start_answer(task if body.dry_run else evacuate.start(ctx, task, caller, body.deadline_seconds), response)

@@ -121,6 +121,9 @@ class EvacuateOptions:
         list[str] | None,
         Option(metavar="INSTANCE=SNAPSHOT", help="Give an instance this snapshot; repeatable"),
     ] = None
+    roll_back: Annotated[
+        bool, Option("--roll-back", help="With a snapshot: also replace the instance's disks that have survived")
+    ] = False
     rebuild: Annotated[bool, Option("--rebuild", help="Recreate instances with local disks; their data is lost")] = (
         False
     )
@@ -132,12 +135,15 @@ class EvacuateOptions:
 
     def __post_init__(self) -> None:
         require_dry_run(exit_code=self.exit_code, dry_run=self.dry_run)
+        if self.roll_back and not (self.restore or self.snapshot):
+            raise Misused("--roll-back needs a snapshot", "add --restore, or --snapshot INSTANCE=SNAPSHOT")
 
     @property
     def losses(self) -> list[str]:
         losses = []
         if self.restore or self.snapshot:
-            losses.append("a restored instance loses what it has written since its snapshot")
+            disks = "all its disks" if self.roll_back else "its local disks"
+            losses.append(f"a restored instance loses what it has written to {disks} since its snapshot")
         if self.rebuild:
             losses.append("a rebuilt instance loses all data on its local disks")
         return losses
@@ -414,6 +420,7 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
         rebuild=options.rebuild,
         dry_run=options.dry_run,
         restore=options.restore,
+        roll_back=options.roll_back or None,
         deadline_seconds=options.deadline,
     )
     if options.snapshot:
@@ -437,7 +444,12 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
 def _fenced_command(name: str, options: EvacuateOptions, *, wait: bool) -> str:
     """The advice is copied as it is, so it keeps the options that decide which guests come back."""
     words = ["fleet", "node", "evacuate", name, "--fenced"]
-    flags = {"--restore": options.restore, "--rebuild": options.rebuild, "--wait": wait}
+    flags = {
+        "--restore": options.restore,
+        "--roll-back": options.roll_back,
+        "--rebuild": options.rebuild,
+        "--wait": wait,
+    }
     words += [flag for flag, is_given in flags.items() if is_given]
     for pair in options.snapshot or ():
         words += ["--snapshot", pair]

@@ -50,7 +50,7 @@ HARMFUL: Final = frozenset(
         *("delete", "remove", "purge", "restore", "stop", "reboot", "rescue", "power", "evacuate", "fence", "unblock"),
         *("cancel", "finish", "proceed", "rotate", "token", "load-backup", "rebuild-ledger", "roll-back-ledger"),
         *("--force", "--hard", "--yes", "--all", "--delete-disks", "--unprotect", "--reboot", "--stop-unmovable"),
-        *("--rebuild", "--restore", "--fenced", "--lost", "--reset", "--revoke", "--assume-current"),
+        *("--rebuild", "--restore", "--roll-back", "--fenced", "--lost", "--reset", "--revoke", "--assume-current"),
         *("--daemons-stopped", "--ignore-down-siblings"),
     }
 )

@@ -145,7 +145,7 @@ class EvacuationParams(DeadlineParams):
     data_lost: str = field(default="", metadata=ALWAYS)
     # Without data disks, the method says all.
     disks: DiskActions | None = field(default=None, metadata=converted(disk_actions.from_json, disk_actions.to_json))
-    keeps_root: bool = False  # it rebuilds only data disks
+    keeps_root: bool = False  # it replaces only data disks
     only_disks: list[str] | None = None  # it installs only this part of its snapshot
     keeps_pin: bool = False  # the guest is away from its pin only for a maintenance
     snapshot: str | None = None

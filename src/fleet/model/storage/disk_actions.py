@@ -11,7 +11,7 @@ from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 
 class DiskAction(StrEnum):
     KEPT = "kept"  # reachable, and used as it is
-    SET_ASIDE = "set_aside"  # reachable, but the snapshot's disk takes its place
+    SET_ASIDE = "set_aside"  # reachable, but the operator wants the snapshot's disk in its place
     RESTORED = "restored"  # unreachable, and comes from the snapshot
     ADDED = "added"  # removed since the snapshot, and comes from it
     REBUILT = "rebuilt"  # an unreachable root disk that comes from the image
@@ -31,19 +31,24 @@ def decide(
     snapshot: DiskSnapshot | None,
     *,
     rebuild: bool,
+    roll_back: bool = False,
     namesakes: Collection[str] = (),
 ) -> DiskActions:
     """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks.
 
-    `namesakes` are the disks that only share a name with a disk of the snapshot. If reachable, they are kept.
+    A reachable disk is kept, unless the operator asks to `roll_back`. Even then, fleet keeps the reachable ones among
+    the `namesakes`, which only share a name with a disk of the snapshot.
     """
     if all(disk.pool in reachable for disk in disks):
         return dict.fromkeys(disks, DiskAction.KEPT)
     root, *data_disks = disks
-    spared = {disk.name for disk in data_disks if disk.name in namesakes and disk.pool in reachable}
-    installed = snapshot.disk_contents.keys() - spared if snapshot else set()
-    afterwards = (root, *snapshot.merged_with(data_disks, installed)) if snapshot else disks
     present = {disk.name for disk in disks}
+    survivors = {disk.name for disk in disks if disk.pool in reachable}
+    spared = survivors.intersection(namesakes) if roll_back else survivors
+    installed = snapshot.disk_contents.keys() - spared if snapshot else set()
+    if ROOT in spared:  # only the snapshot's system could miss a disk that was removed since
+        installed &= present
+    afterwards = (root, *snapshot.merged_with(data_disks, installed)) if snapshot else disks
     actions = {}
     for disk in afterwards:
         if disk.name not in present:

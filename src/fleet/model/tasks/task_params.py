@@ -45,12 +45,16 @@ class DrainParams(DeadlineParams):
 class EvacuationDetails(StoredForm):
     rebuild: bool = field(default=False, metadata=ALWAYS)
     restore: bool = field(default=False, metadata=ALWAYS)
+    roll_back: bool = False  # a snapshot also replaces the disks that have survived
     blocked_only: bool = False  # the node is cut off from Ceph, but may be on
     broken_host: bool = False  # the node lives, and has lost the storage of these guests
     snapshots: Mapping[str, str] | None = None  # the operator's choices, by instance; both are uuids
 
     def snapshot_for(self, instance_uuid: str) -> str | None:
         return self.snapshots.get(instance_uuid) if self.snapshots else None
+
+    def may_replace_disks_of(self, instance_uuid: str) -> bool:
+        return self.rebuild or self.restore or self.snapshot_for(instance_uuid) is not None
 
 
 @dataclass(frozen=True, kw_only=True)

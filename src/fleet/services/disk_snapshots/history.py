@@ -77,13 +77,18 @@ def after_replacement(db: Database, instance_uuid: str, snapshot_uuid: str | Non
 
 def after_restore(db: Database, instance: InstanceView, restore: StoredOperation) -> StoredDescent:
     params = RestoreParams.of(restore.params)
-    snapshot_uuid = params.snapshot
     if params.only_disks is None:
-        return after_replacement(db, instance.uuid, snapshot_uuid)
+        return after_replacement(db, instance.uuid, params.snapshot)
+    return after_partial_restore(db, instance, restore.uuid, params.snapshot, restores_root=ROOT in params.only_disks)
+
+
+def after_partial_restore(
+    db: Database, instance: InstanceView, operation_uuid: str, snapshot_uuid: str | None, *, restores_root: bool
+) -> StoredDescent:
     moment_us = history_clock.next_moment_us(db, instance.uuid)
-    kept = descent.until(descent_of(db, instance, but=restore.uuid).descent, moment_us)
+    kept = descent.until(descent_of(db, instance, but=operation_uuid).descent, moment_us)
     restored = inherited_from(db, snapshot_uuid)
-    inherited = descent.mixed(restored, kept) if ROOT in params.only_disks else descent.mixed(kept, restored)
+    inherited = descent.mixed(restored, kept) if restores_root else descent.mixed(kept, restored)
     return StoredDescent(descent.new_disk(instance.uuid, moment_us, inherited), moment_us)
 
 

@@ -64,9 +64,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     if reservation and node.node_id in {reservation.source, reservation.destination}:
         move = next((operation for operation in queue if operation.uuid == reservation.holder), None)
         return (
-            end_at_fence(ctx, node, instance, reservation, move, rebuild=EvacuationDetails.of(task.details).rebuild)
-            if move
-            else None
+            end_at_fence(ctx, node, instance, reservation, move, EvacuationDetails.of(task.details)) if move else None
         )
 
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)

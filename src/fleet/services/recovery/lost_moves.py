@@ -32,6 +32,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.node import NodeState
 from fleet.model.operations.operation import AFTER_RESTART, CREATING_STEP, FORCED, MigrationStep, OperationView
 from fleet.model.tasks.task import TaskKind
+from fleet.model.tasks.task_params import EvacuationDetails
 from fleet.services.base.context import Context
 from fleet.services.operations.deletion import clean
 from fleet.services.operations.engine.undo import Leftovers, abort_move, leftovers_of
@@ -50,8 +51,7 @@ def end_at_fence(
     instance: InstanceView,
     reservation: Reservation,
     move: OperationView,
-    *,
-    rebuild: bool,
+    options: EvacuationDetails,
 ) -> Plan | None:
     """End a move from or to the fenced node. None: the other node must first report where the guest is."""
     if move.node_id != node.node_id and move.step != MigrationStep.PREPARE:
@@ -71,8 +71,10 @@ def end_at_fence(
         if copy is Copy.COMPLETE:
             handover = Handover.of(move, reservation.destination, MigrationStep.SETTLE)
             return Plan(changes=(handover, migrate.unconfirmed(move)))
-        if copy is Copy.UNKNOWN:  # either node may have the guest; only a rebuild with both fenced does not wait
-            if not (rebuild and _is_fenced(ctx, reservation.destination)):
+        if copy is Copy.UNKNOWN:  # either node may have the guest, and with it the newest data of a local disk
+            has_one_set_of_disks = reservation.shares_all and not options.blocked_only
+            may_go_on = has_one_set_of_disks or options.may_replace_disks_of(instance.uuid)
+            if not (may_go_on and _is_fenced(ctx, reservation.destination)):
                 return None
             clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
             why = MOVE_FENCED

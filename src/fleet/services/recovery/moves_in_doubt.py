@@ -1,7 +1,7 @@
 """Finding the guest of a migration that an operator ended during its copy, while neither node answered.
 
 The instance is lost on an assumed node, and a clean-up on the destination remembers both (`clean.in_doubt`). That is
-the source if the operator has evacuated both with a rebuild, and the destination once the source is given up.
+the source if both are evacuated (`lost_moves.end_at_fence`), and the destination once the source is given up.
 
 | assumed     | what happens                                | result                                                   |
 |-------------|---------------------------------------------|----------------------------------------------------------|

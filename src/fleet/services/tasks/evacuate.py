@@ -18,7 +18,7 @@ from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
 from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
-from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.features import Feature
@@ -57,10 +57,22 @@ from fleet.services.tasks import (
     waiting_replicas,
 )
 from fleet.services.tasks.companion_moves import Companions, Leaver
-from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
+from fleet.services.tasks.evacuation_verdicts import (
+    LOST,
+    NO_ACTION,
+    NOTHING,
+    REPLACING_METHODS,
+    Verdict,
+    as_announced,
+    verdict_on,
+)
 
 PARALLEL: Final = 16
 DELETED: Final = Verdict(NO_ACTION, NOTHING, "it was deleted")
+UNFINISHED_MOVE: Final = (
+    "its unfinished move must end first; if both of its nodes are dead, evacuate both; "
+    "a guest with a local disk then needs a snapshot, or the return of a node"
+)
 
 
 def preview(
@@ -69,6 +81,7 @@ def preview(
     *,
     rebuild: bool = False,
     restore: bool = False,
+    roll_back: bool = False,
     snapshots: Mapping[str, str] | None = None,
     ask_worker: bool = True,
     replaces_devices: bool = True,
@@ -92,7 +105,7 @@ def preview(
         sign = f"it has called the API within {releases.CALLING_SECONDS} s, but with another release"
     if sign:
         raise Conflict(f"node {name} responds: {sign}. If it is powered off, wait until it is missing; else drain it")
-    details = EvacuationDetails(rebuild=rebuild, restore=restore, blocked_only=blocked_only)
+    details = EvacuationDetails(rebuild=rebuild, restore=restore, roll_back=roll_back, blocked_only=blocked_only)
     params = EvacuationTaskParams(replaces_devices=replaces_devices)
     task = Task(kind=TaskKind.EVACUATE, node=name, details=details.stored(), params=params.stored())
     uncharged = given_up.awaiting_take_back(ctx.database, node)
@@ -266,7 +279,7 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details.stored())
     held = charges.of_instance(ctx.database, move.instance_uuid)
     if len(held) > 1 and not details.stays:
-        why = "its unfinished move must end first; if both of its nodes are dead, evacuate both with --rebuild"
+        why = UNFINISHED_MOVE
         return replace(move, state=MoveState.WAITING, why=why)
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why)
@@ -456,8 +469,8 @@ def _plan(
     assert verdict.action is not None
     disks = verdict.actions or None
     keeps_root = False
-    if disks and verdict.action == EvacuationMethod.REBUILD:
-        keeps_root = DiskAction.REBUILT not in disks.values()
+    if disks and verdict.action in REPLACING_METHODS:
+        keeps_root = ROOT in disk_actions.names(disks, DiskAction.KEPT)
     params = EvacuationParams(
         method=verdict.action,
         data_lost=verdict.data_lost,

@@ -68,6 +68,8 @@ def way_out(db: Database, task: Task) -> str:
             break
     if not options:
         return f"evacuate again: {CHOOSE}, although the disk's history has no older snapshot"
+    if EvacuationDetails.of(task.details).roll_back:
+        options.append("--roll-back")
     return f"take the next older one: `fleet node evacuate {task.node} {' '.join(options)} --fenced --wait`"
 
 

@@ -40,6 +40,7 @@ LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, 
 REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
 NOT_ANNOUNCED: Final = "it would now lose its disk, which this evacuation has not announced; evacuate again"
 CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
+ROLL_BACK: Final = "if all disks must be of one moment, add --roll-back"
 UNKNOWN_DESCENT: Final = (
     "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
 )
@@ -144,8 +145,8 @@ def verdict_on(
             # Only the new node looks at the disks, so this says no more than the ledger knows.
             place = "Its disks are in shared pools." if instance.data_disks else "Its disk is in a shared pool."
             verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {place}", disk_actions=untouched)
-        may_rebuild = EvacuationDetails.of(task.details).rebuild
-        if reachable and may_rebuild and not has_arrived and _may_have_left(ctx, node, instance):
+        may_replace = EvacuationDetails.of(task.details).may_replace_disks_of(instance.uuid)
+        if reachable and may_replace and not has_arrived and _may_have_left(ctx, node, instance):
             data_lost = f"{verdict.data_lost} {LOST_IN_DOUBT}" if unreachable else LOST_IN_DOUBT
             verdict = verdict._replace(data_lost=data_lost)
     verdict = _with_unconfirmed_disks(instance, verdict)
@@ -222,7 +223,7 @@ def _verdict_without_disk(
         ancestor = history.Ancestor(chosen, is_certain=True)
     if ancestor is not None and (options.restore or chosen_uuid):
         try:
-            return _restoring(ctx, instance, ancestor.snapshot, reachable, is_certain=ancestor.is_certain)
+            return _restoring(ctx, instance, ancestor, reachable, roll_back=options.roll_back)
         except Conflict as error:
             return lost._replace(why=error.detail)
     advice = None
@@ -263,32 +264,46 @@ def _why_no_image(ctx: Context, instance: InstanceView) -> str | None:
 
 
 def _restoring(
-    ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, reachable: Collection[str], *, is_certain: bool
+    ctx: Context, instance: InstanceView, ancestor: history.Ancestor, reachable: Collection[str], *, roll_back: bool
 ) -> Verdict:
     """Raises Conflict if the instance would have too many disks."""
+    snapshot = ancestor.snapshot
     namesakes = snapshot.namesakes(instance.uuid, instance.data_disks, instance.disk_ids)
-    actions = disk_actions.decide(instance.disks, reachable, snapshot, rebuild=False, namesakes=namesakes)
+    actions = disk_actions.decide(
+        instance.disks, reachable, snapshot, rebuild=False, roll_back=roll_back, namesakes=namesakes
+    )
+    installed = disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT)
+    blank = disk_actions.having(actions, DiskAction.BLANK)
+    if not installed:
+        data_lost = f"All data on its {_named(instance, blank)}, which snapshot {snapshot.name} lacks."
+        return Verdict(EvacuationMethod.REBUILD, data_lost, disk_actions=actions)
     taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
     age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
     age = f"which is {format_duration(age_seconds)} old"
+    kept = disk_actions.having(actions, DiskAction.KEPT)
+    newer = [disk for disk in kept if disk.name in snapshot.disk_contents and disk.name not in namesakes]
+    where = f" to its {_named(instance, disk_actions.having(actions, DiskAction.RESTORED))}" if newer else ""
     if snapshot.instance_uuid == instance.uuid:
-        data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
+        data_lost = f"All that it wrote{where} since snapshot {snapshot.name}, {age}."
+    elif newer:
+        data_lost = f"All that it wrote{where} and that is not in {_of_other_origin(snapshot)}, {age}."
     else:
         data_lost = f"All that is not in {_of_other_origin(snapshot)}, {age}."
-    if blank := disk_actions.having(actions, DiskAction.BLANK):
+    if newer:
+        data_lost += f" It keeps its newer {_named(instance, newer)}; {ROLL_BACK}."
+    if blank:
         data_lost += f" All data on its {_named(instance, blank)}, which the snapshot lacks."
         if DiskAction.RESTORED not in actions.values():
-            data_lost += " Note that --rebuild alone would lose only that."
+            data_lost += " Note that without --roll-back it would lose only that."
     replaced = [name for name in disk_actions.names(actions, DiskAction.RESTORED) if name in namesakes]
     for name in replaced:
         data_lost += f" All data on its disk {name}: {_NAMESAKE}"
     restored = restored_virtual_hardware.after_evacuation(ctx.database, instance, actions, snapshot.uuid)
     for warning in restored_virtual_hardware.warnings(instance, restored):
         data_lost += f" Note that {warning}."
-    if not is_certain:
+    if not ancestor.is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
     details = VerdictDetails(snapshot=snapshot.uuid, snapshot_age_seconds=age_seconds)
-    installed = disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT)
     if len(installed) < len(snapshot.disks):
         details = replace(details, only_disks=list(installed))
     return Verdict(
@@ -303,7 +318,7 @@ def _of_other_origin(snapshot: DiskSnapshot) -> str:
 
 
 def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
-    """Whether the node was copying the guest. With `--rebuild`, the evacuation does not wait for a dead destination."""
+    """Whether the node was copying the guest. `lost_moves.py` says when an evacuation does not wait for the end."""
     for operation in operations.all_open(ctx.database, instance.uuid):
         is_copying = operation.kind is OperationKind.MIGRATE and operation.node_id == node.node_id
         if is_copying or CleanParams.of(operation.params).assumed_node_id == node.node_id:

@@ -104,6 +104,12 @@ const evacuate = (path) => ({
       hint: "One for each line. These instances are restored from the snapshot that you name.",
     },
     {
+      name: "roll_back",
+      label: "Also roll back the disks that have survived",
+      type: FLAG,
+      hint: "Otherwise a restored instance keeps its shared disks, which are newer than its snapshot.",
+    },
+    {
       name: "rebuild",
       label: "Rebuild instances with local disks from their images",
       type: FLAG,

@@ -29,13 +29,20 @@ SNAPSHOT = DiskSnapshot(
         ("default fast", "", "kept stranded kept"),
         ("default fast", "rebuild", "kept blank kept"),
         ("bulk", "rebuild", "rebuilt kept blank"),
-        ("default fast", "restore rebuild", "set_aside restored kept added"),
-        ("bulk", "restore", "restored set_aside blank added"),
+        ("default fast", "restore rebuild", "kept restored kept"),
+        ("default bulk", "restore", "kept kept blank"),
+        ("bulk", "restore", "restored kept blank added"),
+        ("", "restore", "restored restored blank added"),
+        ("default bulk fast", "restore roll_back", "kept kept kept"),
+        ("default fast", "restore rebuild roll_back", "set_aside restored kept added"),
+        ("bulk", "restore roll_back", "restored set_aside blank added"),
     ],
 )
 def test_actions(reachable: str, options: str, expected: str) -> None:
     snapshot = SNAPSHOT if "restore" in options else None
-    actions = disk_actions.decide(DISKS, reachable.split(), snapshot, rebuild="rebuild" in options)
+    actions = disk_actions.decide(
+        DISKS, reachable.split(), snapshot, rebuild="rebuild" in options, roll_back="roll_back" in options
+    )
     assert list(actions.values()) == expected.split()
     assert tuple(actions)[:3] == DISKS
     assert disk_actions.from_json(disk_actions.to_json(actions)) == actions

@@ -49,7 +49,6 @@ class Replacement:
 def get(source: Source, instance_uuid: str, but: str | None = None) -> tuple[StoredDescent, Replacement | None]:
     """Also return the latest replacement that it lacks, because that one is in doubt. The operation `but` is ignored.
 
-    A completed replacement is lacking too if it has restored only data disks in an evacuation.
     stored(0.2.0): it wrote no descent, so only its operations tell what is known of a disk's history.
     """
     row = GET.first(source, uuid=instance_uuid, but=but)

@@ -161,10 +161,14 @@ def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskA
     if overrides["starts"] and "interfaces" in instance.request:
         instance = boot_settings.renew(operation, instance)
         overrides["portable_seed"] = True  # the guest adopts this version, as at any other start
-    if ROOT in disk_actions.names(actions, DiskAction.KEPT):
-        return definition_of(operation, instance, **overrides)
-    restored = _as_restored(operation, instance, actions)
-    return definition_from(operation, restored, snapshot_of(operation.leased, instance), **overrides)
+    snapshot_uuid = snapshot_of(operation.leased, instance)
+    if ROOT not in disk_actions.names(actions, DiskAction.KEPT):
+        return definition_from(operation, _as_restored(operation, instance, actions), snapshot_uuid, **overrides)
+    with_own_root = definition_of(operation, instance, **overrides)
+    if snapshot_uuid is None or with_own_root.spec is None:
+        return with_own_root
+    with_data_disks = definition_from(operation, instance, snapshot_uuid, **overrides)
+    return with_data_disks if with_data_disks.spec is None else replace(with_data_disks, spec=with_own_root.spec)
 
 
 def _as_restored(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> InstanceView:
@@ -197,6 +201,10 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     if ROOT in disk_actions.names(actions, DiskAction.REBUILT, DiskAction.RESTORED, DiskAction.SET_ASIDE):
         facts = facts_with_disk(facts or instance.guest, own_disk=params.snapshot is not None)
         descent = history.after_replacement(operation.db, instance.uuid, params.snapshot)
+    elif params.snapshot is not None:
+        descent = history.after_partial_restore(
+            operation.db, instance, leased.uuid, params.snapshot, restores_root=False
+        )
     arrived = InstanceChange(
         uuid=instance.uuid,
         states={InstanceState.LOST},
